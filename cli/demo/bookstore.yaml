@@ -1,8 +1,8 @@
-# The bookstore: which processes on which hosts are who, and which services they back. This is all the mesh is told; the
-# programs themselves know nothing of it, and call each other by plain names (http://reviews:9080).
+# The bookstore's workloads: their hosts, processes, identities and services. The mesh needs no other
+# input. The programs are unmodified, and call each other by plain names (http://reviews:9080).
 #
 #   visitor -> productpage -> details
-#                          -> reviews (v1, v2, v3) -> ratings      (v1 does not ask for ratings)
+#                          -> reviews (v1, v2, v3) -> ratings      (v1 does not call ratings)
 #   visitor -> echo (plain TCP)
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -12,9 +12,9 @@ metadata:
 spec:
   hosts: [web]
   serviceAccount: productpage # its identity: spiffe://TRUST_DOMAIN/ns/default/sa/productpage
-  process: { uid: 62001 } # whatever this user runs on host web; { user: NAME } where users have names
+  process: { uid: 62001 } # every process of this user on host web; { user: NAME } also works
   services:
-    - name: productpage # others call it http://productpage:9080
+    - name: productpage # clients reach it at http://productpage:9080
       ports: [{ port: 9080, protocol: HTTP }]
 ---
 apiVersion: ironmesh.dev/v1
@@ -30,7 +30,8 @@ spec:
     - name: details
       ports: [{ port: 9080, protocol: HTTP }]
 ---
-# On two hosts, so that one may fail. Shares each with another program, and so listens elsewhere; callers need not know.
+# Runs on two hosts, so that one can fail. It shares each host with another program, so it listens
+# on a different port. Clients still use the service's port.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:
@@ -44,7 +45,7 @@ spec:
     - name: ratings
       ports: [{ port: 9080, targetPort: 9081, protocol: HTTP }]
 ---
-# Three versions of one service: the labels are what a DestinationRule's subsets select.
+# Three versions of one service. A DestinationRule's subsets select them by label.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:
@@ -97,7 +98,7 @@ spec:
     - name: echo
       ports: [{ port: 9000, protocol: TCP }]
 ---
-# Backs no service: it only calls others. The demo's load runs as this user.
+# A client only, with no service. The demo's load generator runs as this user.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

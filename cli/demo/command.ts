@@ -15,7 +15,7 @@ export interface DemoOptions {
 export const addDemoOptions = (command: Command): Command =>
   command
     .addOption(
-      new Option("--registry <where>", "keep the mesh's state here")
+      new Option("--registry <where>", "the store for the mesh's state")
         .choices(["embedded", "consul"])
         .default("embedded"),
     )

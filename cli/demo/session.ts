@@ -45,7 +45,7 @@ export async function runSession(options: SessionOptions): Promise<number> {
     : await missingRequirements();
   const other = runningDemo();
   if (other !== undefined)
-    obstacles.push(`A demo runs here already (process ${other}): end it with \`kill ${other}\`.`);
+    obstacles.push(`A demo is already running (process ${other}): stop it with \`kill ${other}\`.`);
   const consul = findConsul();
   if (options.needsConsul && !IS_ROOTLESS && consul === undefined) obstacles.push(NO_CONSUL);
   const deno = options.runtime === "deno" ? findDeno() : undefined;

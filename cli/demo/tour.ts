@@ -30,17 +30,15 @@ export async function tour(
   const seconds = (progress.elapsedMs() / 1000).toFixed(1);
   const statuses = await Promise.all(HOSTS.map(agentStatus));
   const meshctl = demo.operator.commandLine();
-  progress.line(
-    colors.bold(`The bookstore is open, ${seconds} s after the start: ${colors.cyan(url)}`),
-  );
-  progress.line(`Who calls whom, live: ${colors.cyan(await dashboardUrl(demo))}`);
+  progress.line(colors.bold(`The bookstore is ready after ${seconds} s: ${colors.cyan(url)}`));
+  progress.line(`Live traffic dashboard: ${colors.cyan(await dashboardUrl(demo))}`);
   progress.line(
     colors.dim(
-      `  log in with the token of \`${meshctl} dashboard --token\`; the certificate is of the mesh's own CA, so the browser asks once`,
+      `  log in with the token from \`${meshctl} dashboard --token\`; the mesh's own CA signed the certificate, so the browser warns once`,
     ),
   );
   progress.line("");
-  progress.line("Five hosts, each with an agent of its own that nobody configured by hand:");
+  progress.line("Five hosts, each with its own automatically configured agent:");
   HOSTS.forEach((host, i) => {
     const runs = [...host.programs, ...(host.name === SERVER_HOST ? ["config server"] : [])];
     const { version = "-", redirect } = statuses[i] ?? {};
@@ -56,13 +54,13 @@ export async function tour(
     [`curl -s ${url} -H 'end-user: jason'`, "the page as jason sees it"],
     [
       `curl -s --unix-socket ${adminSocketOf(hostNamed("web"))} http://agent/metrics`,
-      "what web's agent counts, under Istio's names",
+      "the metrics of web's agent, with Istio's names",
     ],
   ])
     progress.line(`  ${colors.green(`${command}`)}\n      ${colors.dim(`${description}`)}`);
   progress.line("");
   progress.line(
-    "A gentle load runs that never tries twice. Ctrl-C ends it and removes everything.",
+    "A light load is running, without retries. Ctrl-C stops the demo and removes everything.",
   );
   await showLoad(demo, progress, interrupted);
   return 0;
@@ -78,26 +76,29 @@ async function dashboardUrl({ operator }: Demo): Promise<string> {
 
 const SUGGESTIONS: readonly (readonly [command: string, description: string])[] = [
   ["status", "hosts, versions and certificates"],
-  ["top", "who calls whom: rate, success, latency, mTLS"],
+  ["top", "traffic between services: rate, success, latency, mTLS"],
   [
     `apply -f ${EXAMPLES}/canary-90-10.yaml`,
-    "nine of ten requests stay on v1; watch the shares below",
+    "send 10% of the requests to v2; watch the shares below",
   ],
-  [`apply -f ${EXAMPLES}/canary-50-50.yaml`, "and on"],
+  [`apply -f ${EXAMPLES}/canary-50-50.yaml`, "send 50% to v2"],
   [`apply -f ${EXAMPLES}/header-jason.yaml`, "only user jason sees v3 (red stars)"],
-  [`apply -f ${EXAMPLES}/reviews-only-productpage.yaml`, "nobody but productpage may read reviews"],
+  [`apply -f ${EXAMPLES}/reviews-only-productpage.yaml`, "only productpage may read reviews"],
   [
     "explain --from visitor --to reviews",
-    "which rule refuses it, and the line that would admit it",
+    "the rule that denies the request, and the edit that would allow it",
   ],
-  [`apply -f ${EXAMPLES}/strict.yaml`, "plaintext callers are refused"],
+  [`apply -f ${EXAMPLES}/strict.yaml`, "require mTLS and reject plaintext"],
   [
     `apply -f ${EXAMPLES}/ratings-fail.yaml`,
-    "the dashboard turns red; `delete virtualservice ratings` heals",
+    "the dashboard turns red; `delete virtualservice ratings` undoes it",
   ],
-  [`config routes --admin ${adminSocketOf(hostNamed("web"))}`, "what web's agent made of it"],
-  ["get virtualservices -o yaml", "what is in force"],
-  ["delete virtualservice reviews", "all versions again"],
+  [
+    `config routes --admin ${adminSocketOf(hostNamed("web"))}`,
+    "the compiled routes of web's agent",
+  ],
+  ["get virtualservices -o yaml", "the current VirtualServices"],
+  ["delete virtualservice reviews", "send traffic to all versions again"],
 ];
 
 async function showLoad(

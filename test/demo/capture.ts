@@ -37,7 +37,7 @@ export class Capture {
     // The file header is written once the capture runs.
     await new Promise<void>((resolve, reject) => {
       child.stdout?.once("data", () => resolve());
-      child.once("exit", () => reject(new Error(`tcpdump ended at once: see ${logFile}`)));
+      child.once("exit", () => reject(new Error(`tcpdump exited immediately: see ${logFile}`)));
     });
     return capture;
   }

@@ -15,7 +15,7 @@ interface CheckArgs extends DemoOptions {
 function parseParts(text: string): readonly number[] {
   const parts = text.split(",").map(Number);
   if (parts.some((part) => !STEP_NUMBERS.includes(part)))
-    throw new InvalidArgumentError(`It takes ${STEP_NUMBERS.join(", ")}, as in --part 2,3.`);
+    throw new InvalidArgumentError(`Expected ${STEP_NUMBERS.join(", ")}, as in --part 2,3.`);
   return parts;
 }
 
@@ -24,7 +24,7 @@ const parseUpTo =
   (text: string): number => {
     const number = Number(text);
     if (!(Number.isInteger(number) && number >= 1 && number <= most))
-      throw new InvalidArgumentError(`It takes a whole number from 1 to ${most}.`);
+      throw new InvalidArgumentError(`Expected a whole number from 1 to ${most}.`);
     return number;
   };
 
@@ -32,7 +32,7 @@ const parseUpTo =
 function parseSlack(text: string): number {
   const slack = Number(text);
   if (!(slack >= 1 && slack <= 10))
-    throw new InvalidArgumentError("It takes a number from 1 to 10.");
+    throw new InvalidArgumentError("Expected a number from 1 to 10.");
   return slack;
 }
 
@@ -44,18 +44,18 @@ const command = addDemoOptions(new Command("npm start -- --check"))
     ),
   )
   .addOption(
-    new Option("--slack <n>", "times by which a figure may miss its limit")
+    new Option("--slack <n>", "multiply the time limits by this factor")
       .argParser(parseSlack)
       .default(1)
       .hideHelp(),
   )
   .addOption(
-    new Option("--power-losses <n>", "how often a host loses power in step 6")
+    new Option("--power-losses <n>", "the number of power losses in step 6")
       .argParser(parseUpTo(100))
       .default(1),
   )
   .addOption(
-    new Option("--consul-away <seconds>", "how long step 12's Consul stays dead")
+    new Option("--consul-away <seconds>", "the duration of the Consul outage in step 12")
       .argParser(parseUpTo(600))
       .default(1),
   );

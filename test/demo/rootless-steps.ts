@@ -27,7 +27,7 @@ const POLICY = "reviews-only-productpage";
 
 export const rootlessMtls: Step = {
   number: 2,
-  claim: "pages come through the mesh by mTLS, and the dashboard shows the traffic",
+  claim: "pages load through the mesh by mTLS, and the dashboard shows the traffic",
   async run(context) {
     const east = hostOf("visitor");
     const job = requests({ host: "productpage", port: HTTP_PORT }, "/productpage", {
@@ -120,6 +120,6 @@ export const rootlessAuthorization: Step = {
     }
     const why = await refusalIsExplained(context, decision);
     await context.demo.operator.delete("authorizationpolicy", POLICY);
-    return `in force after ${reachedMs} ms; 2 other identities got 403; ${why}`;
+    return `applied after ${reachedMs} ms; 2 other identities got 403; ${why}`;
   },
 };

@@ -4,7 +4,7 @@ import { createServer } from "node:http";
 
 createServer((request, response) => {
   const isAllowed = request.headers["x-key"] === "sesame";
-  const body = isAllowed ? "pass" : "the gatekeeper wants a key\n";
+  const body = isAllowed ? "pass" : "the gatekeeper requires a key\n";
   response.writeHead(isAllowed ? 200 : 403, { "content-length": Buffer.byteLength(body) });
   response.end(body);
 }).listen({ host: process.env["LISTEN_ADDRESS"], port: Number(process.env["PORT"] ?? 9082) }, () =>

@@ -1,4 +1,4 @@
-# The canary goes on: every other request for reviews goes to v2 (black stars).
+# The canary's second step: half of the requests for reviews go to v2 (black stars).
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata:

@@ -1,4 +1,4 @@
-# A canary, as written for Istio: nine of ten requests for reviews stay on v1, one goes to v2 (black stars).
+# A canary in Istio's YAML: 90% of the requests for reviews go to v1, and 10% to v2 (black stars).
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata:

@@ -1,4 +1,5 @@
-# The gatekeeper, a program on host north, decides who gets details. The agent asks it about each request, and refuses all of them while it does not answer.
+# External authorization (ext_authz): the agent checks each request for details with the gatekeeper,
+# a program on host north. While the gatekeeper is unavailable, the agent denies all requests.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

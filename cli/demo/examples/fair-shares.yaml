@@ -1,4 +1,5 @@
-# details answers 4 requests at once. When more come, its callers take turns, and each gets the same share.
+# details handles at most 4 requests at once. Further requests queue, and each client gets an equal
+# share.
 apiVersion: ironmesh.dev/v1
 kind: ConcurrencyLimit
 metadata:

@@ -1,4 +1,4 @@
-# One user, jason, sees v3 (red stars); everybody else v1 (no stars).
+# Routes the user jason to v3 (red stars), and all other users to v1 (no stars).
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata:

@@ -1,4 +1,4 @@
-# Plaintext callers are let in beside those who prove who they are. Istio's default.
+# Workloads accept both mTLS and plaintext. This is Istio's default.
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata:

@@ -1,5 +1,5 @@
-# Half of what reviews asks of ratings is answered 503 before it leaves: the page shows reviews without stars now and then, and
-# `meshctl edges` and the dashboard name the edge that fails.
+# Fault injection: the client's agent aborts half of the requests from reviews to ratings with 503.
+# Some pages show reviews without stars. `meshctl edges` and the dashboard show the failing edge.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

@@ -1,5 +1,5 @@
-# Only productpage may GET reviews. Everybody else gets 403, whoever and wherever they are: another user on productpage's
-# host, and a user on reviews' own host too.
+# Only productpage may GET reviews. All other clients get 403, including other users on the hosts of
+# productpage and reviews.
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata:

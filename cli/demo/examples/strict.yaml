@@ -1,4 +1,4 @@
-# Callers of anything in namespace default must prove who they are: plaintext is refused.
+# All workloads in the namespace default require mTLS and reject plaintext.
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata:

@@ -136,7 +136,8 @@ export async function injectThreadFault(
     `${ADMIN_PATHS.fault}?thread=${thread}&kind=${kind}`,
     "PUT",
   );
-  if (done === undefined) throw new Error(`the agent on ${host.name} lets nobody harm its threads`);
+  if (done === undefined)
+    throw new Error(`the agent on ${host.name} did not accept the injected thread fault`);
 }
 
 export async function agentMembers(host: DemoHost): Promise<MembersResponse | undefined> {

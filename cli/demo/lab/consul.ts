@@ -14,8 +14,8 @@ export const ON_CONSUL = ["--registry", "consul", "--consul-address", CONSUL_ADD
 const READY_WITHIN_MS = 20_000;
 
 const HOW_TO_GET_ONE =
-  "run `bash .ci/consul` in Ironmesh's sources, which fetches Debian's, or install one, and name its file in IRONMESH_CONSUL or put it on the PATH";
-export const NO_CONSUL = `A mesh on Consul needs a Consul, and there is none here: ${HOW_TO_GET_ONE}.`;
+  "run `bash .ci/consul` in the Ironmesh checkout to fetch Debian's build, or install Consul; then set IRONMESH_CONSUL to its path, or put it on the PATH";
+export const NO_CONSUL = `Cannot find the Consul executable: ${HOW_TO_GET_ONE}.`;
 
 /** Path of the Consul executable on this machine, if any. */
 export const findConsul = (): string | undefined =>
@@ -48,7 +48,7 @@ export async function runConsul(lab: Lab, ...args: readonly string[]): Promise<s
   const command = [CONSUL_IN_HOST, ...args.slice(0, 2), `-http-addr=${CONSUL_ADDRESS}`];
   const done = await lab.run(where(), [...command, ...args.slice(2)], { uid: UID.consul });
   if (done.code === 0) return done.stdout;
-  throw new Error(`consul ${args.join(" ")} ended with ${done.code}: ${done.stderr}`);
+  throw new Error(`consul ${args.join(" ")} exited with ${done.code}: ${done.stderr}`);
 }
 
 const where = (): string => namespaceOf(hostNamed(SERVER_HOST));

@@ -53,12 +53,12 @@ export class Daemon {
    */
   async stop(signal: "SIGTERM" | "SIGKILL"): Promise<number> {
     const pid = this.#pid;
-    if (pid === undefined) throw new Error("it does not run");
+    if (pid === undefined) throw new Error("the process is not running");
     const signalledAtMs = Date.now();
     process.kill(pid, signal);
     while (isRunning(pid)) {
       if (Date.now() - signalledAtMs > ENDS_WITHIN_MS)
-        throw new Error(`process ${pid} did not end by ${signal} within ${ENDS_WITHIN_MS} ms`);
+        throw new Error(`process ${pid} did not exit on ${signal} within ${ENDS_WITHIN_MS} ms`);
       await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
     }
     return signalledAtMs;

@@ -99,10 +99,10 @@ export class Demo {
       if (this.lab.isDown) throw new Error("the demo was interrupted");
       this.#progress.step(text);
     };
-    log("removing what an earlier demo left");
+    log("cleaning up after an earlier demo");
     await removeLab();
     writeRunDirectory();
-    log(`making five hosts ${IS_ROOTLESS ? "on loopback addresses" : "behind a router"}`);
+    log(`creating five hosts ${IS_ROOTLESS ? "on loopback addresses" : "behind a router"}`);
     await this.lab.up();
     await onLabUp();
     log("starting the config server and the bookstore");
@@ -131,11 +131,11 @@ export class Demo {
     );
     await Promise.all(HOSTS.map((host) => this.agentOn(host).start()));
     log("waiting for five agents to serve");
-    await until("every agent is ready", 15_000, async () =>
+    await until("all agents to be ready", 15_000, async () =>
       (await Promise.all(HOSTS.map(isAgentReady))).every(Boolean),
     );
-    await until("every agent is current", 10_000, () => this.operator.areAllCurrent());
-    log("asking for the first page");
+    await until("all agents to be in sync", 10_000, () => this.operator.areAllCurrent());
+    log("requesting the first page");
     const { port } = await this.#openPage();
     const url = `http://127.0.0.1:${port}/productpage`;
     // The apps may still be starting, which is not the mesh's fault.
@@ -165,7 +165,7 @@ export class Demo {
   keepLogs(): void {
     const directory = mkdtempSync(join(tmpdir(), "ironmesh-demo-logs-"));
     cpSync(LOGS, directory, { recursive: true });
-    this.#progress.line(`logs of everything: ${directory}`);
+    this.#progress.line(`all logs: ${directory}`);
   }
 
   async stop(): Promise<void> {
@@ -204,7 +204,7 @@ export class Demo {
       uid: UID.bystander,
       log: logPath(`bridge-${name}`),
     });
-    await until(`the way to ${name}`, 5_000, () => Promise.resolve(existsSync(socket)));
+    await until(`the relay to ${name}`, 5_000, () => Promise.resolve(existsSync(socket)));
     const forwarder = await openForwarder(preferredPort, socket);
     this.#forwarders.push(forwarder);
     return forwarder;

@@ -16,14 +16,14 @@ export const DENO_IN_HOST = `${RUN_DIRECTORY}/bin/deno`;
 const BUNDLE_IN_HOST = `${RUN_DIRECTORY}/deno`;
 
 const HOW_TO_GET_ONE =
-  "run `IRONMESH_DENO=$(bash .ci/deno)`, `export IRONMESH_DENO` and `bun build.ts --runtime deno` in Ironmesh's sources, and the demo from there";
+  "run `IRONMESH_DENO=$(bash .ci/deno)`, `export IRONMESH_DENO` and `bun build.ts --runtime deno` in the Ironmesh checkout, then start the demo there";
 
 /** Returns the runtime and bundle, or a message that names the missing part. */
 export function findDeno(): DenoMesh | string {
   const runtime = process.env["IRONMESH_DENO"];
   const bundle = process.env["IRONMESH_DENO_BUNDLE"] ?? "dist/deno";
   if (runtime === undefined || !existsSync(runtime))
-    return `A mesh under Deno needs a Deno in IRONMESH_DENO: ${HOW_TO_GET_ONE}.`;
+    return `A mesh under Deno needs the path of Deno in IRONMESH_DENO: ${HOW_TO_GET_ONE}.`;
   if (!existsSync(`${bundle}/cli/main.js`))
     return `A mesh under Deno needs the bundle in ${bundle}: ${HOW_TO_GET_ONE}.`;
   return { runtime, bundle };

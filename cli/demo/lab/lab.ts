@@ -228,7 +228,7 @@ export class Lab {
     await new Promise<void>((resolve, reject) => {
       let output = "";
       child.on("error", reject);
-      child.on("exit", (code) => reject(new Error(`host ${name} ended with ${code}: ${output}`)));
+      child.on("exit", (code) => reject(new Error(`host ${name} exited with ${code}: ${output}`)));
       for (const stream of [child.stdout, child.stderr]) {
         stream?.on("data", (text: Buffer) => {
           output += text.toString();

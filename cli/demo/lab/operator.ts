@@ -33,7 +33,7 @@ export class Operator {
   async runOrThrow(...args: readonly string[]): Promise<string> {
     const { code, stdout, stderr } = await this.run(...args);
     if (code === 0) return stdout;
-    throw new Error(`meshctl ${args.join(" ")} ended with ${code}: ${(stderr || stdout).trim()}`);
+    throw new Error(`meshctl ${args.join(" ")} exited with ${code}: ${(stderr || stdout).trim()}`);
   }
 
   async apply(name: ExampleName): Promise<void> {

@@ -31,7 +31,7 @@ export async function missingRequirements(): Promise<string[]> {
   const probe = await run(["unshare", "--net", "--mount", "--uts", "true"]);
   if (probe.code === 0) return [];
   return [
-    `The demo needs network, mount and host-name namespaces, and this machine refuses them (${probe.stderr.trim()}): in a container, start it privileged (docker run --privileged).`,
+    `The demo needs network, mount and UTS namespaces, but cannot create them (${probe.stderr.trim()}): in a container, start it privileged (docker run --privileged).`,
   ];
 }
 

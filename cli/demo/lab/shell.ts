@@ -50,5 +50,5 @@ export async function runOrThrow(
   const finished = await run(command, options);
   if (finished.code === 0) return finished.stdout;
   const output = (finished.stderr || finished.stdout).trim();
-  throw new Error(`${command.slice(0, 8).join(" ")} ended with ${finished.code}: ${output}`);
+  throw new Error(`${command.slice(0, 8).join(" ")} exited with ${finished.code}: ${output}`);
 }

@@ -12,7 +12,7 @@ export async function until(
     if (performance.now() > deadline) {
       const seen = last();
       throw new Error(
-        `${description} did not come within ${withinMs / 1000} s${seen === "" ? "" : ` (last: ${seen})`}; see the logs under ${LOGS}`,
+        `timed out after ${withinMs / 1000} s waiting for ${description}${seen === "" ? "" : ` (last: ${seen})`}; see the logs under ${LOGS}`,
       );
     }
     await new Promise((resolve) => setTimeout(resolve, 20));

@@ -163,11 +163,11 @@ export class HttpConnection {
       if (index >= 0) return index;
       if (this.#failure !== undefined) throw this.#failure;
       if (this.#hasEnded)
-        throw new TrafficError("closed", "connection closed before the answer's end");
+        throw new TrafficError("closed", "connection closed before the end of the response");
       if (this.#received.length > RESPONSE_BYTES_MAX)
-        throw new TrafficError("garbage", "answer too long");
+        throw new TrafficError("garbage", "response too long");
       const left = deadline - Date.now();
-      if (left <= 0) throw new TrafficError("timeout", "no answer in time");
+      if (left <= 0) throw new TrafficError("timeout", "no response in time");
       await new Promise<void>((resolve) => {
         const timer = setTimeout(resolve, left);
         this.#wake = () => {

@@ -46,7 +46,8 @@ const APP_PORTS = [HTTP_PORT, 9081, ECHO_PORT];
 
 export const agentDeath: Step = {
   number: 9,
-  claim: "an agent that is killed is back within a second, and its threads without it",
+  claim:
+    "a killed agent recovers within a second, and a failed thread is replaced without a restart",
   async run(context) {
     const { demo } = context;
     demo.agentOptions = ["--test-faults"];
@@ -148,7 +149,8 @@ function assertNoPlaintext(flows: readonly Flow[]): number {
     bytes += payload.length;
     assertThat(
       !ports.some((port) => APP_PORTS.includes(port)),
-      () => `${payload.length} bytes from ${from} to ${to}: an app's port, past every agent`,
+      () =>
+        `${payload.length} bytes from ${from} to ${to}: traffic to an app's port bypassed the agents`,
     );
     const word = READABLE.find((text) => payload.includes(text));
     assertThat(word === undefined, () => `"${word}" can be read from ${from} to ${to}`);
@@ -165,13 +167,13 @@ async function injectThreadFaults(context: CheckContext): Promise<string> {
   const figures: string[] = [];
   const pid = (await agentStatus(web))?.pid;
   for (const kind of ["throw", "stall"] as const) {
-    context.log(`a data thread is made to ${kind}`);
+    context.log(`injecting a ${kind} into a data thread`);
     const watches = await watchCarried(context);
     const carried = Object.values(watches);
     try {
       const harmedAtMs = Date.now();
       await injectThreadFault(web, 0, kind);
-      await until(`thread 0 in place after a ${kind}`, GIVES_UP_MS, async () => {
+      await until(`thread 0 to be replaced after a ${kind}`, GIVES_UP_MS, async () => {
         const status = await agentStatus(web);
         return (status?.threadsReplaced ?? 0) > figures.length && (await isAgentReady(web));
       });

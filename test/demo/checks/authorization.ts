@@ -35,7 +35,7 @@ const HANG_UPS = 10_000;
 
 export const authorization: Step = {
   number: 5,
-  claim: "only productpage may GET reviews, and nobody passes for another",
+  claim: "only productpage may GET reviews, and no client can impersonate it",
   async run(context) {
     const reachedMs = await applyEverywhere(context, "reviews-only-productpage.yaml");
     await productpageMayOnlyGet(context);
@@ -45,7 +45,7 @@ export const authorization: Step = {
     const dials = await listenersAreCut(context);
     const hangUps = await hangUpsBorrowNoIdentity(context);
     await context.demo.operator.delete("authorizationpolicy", POLICY);
-    return `in force after ${reachedMs} ms; ${refusals.ways} callers got 403 naming the policy; ${why}; ${dials} dials of listeners cut and counted; ${hangUps}`;
+    return `applied after ${reachedMs} ms; ${refusals.ways} clients got 403 naming the policy; ${why}; ${dials} direct connections to listeners closed and counted; ${hangUps}`;
   },
 };
 
@@ -78,8 +78,8 @@ async function otherUsersAreDenied(
     ["a user on reviews' own host, by name", north, REVIEWS],
     ["a user on reviews' own host, at 127.0.0.1", north, at("127.0.0.1")],
     ["a user on reviews' own host, at its address", north, at(addressOf(north))],
-    ["a user on reviews' own host, at an address it got since", north, at(LATE_ADDRESS)],
-    ["a user elsewhere, at reviews' address", web, at(addressOf(north))],
+    ["a user on reviews' own host, at a newly added address", north, at(LATE_ADDRESS)],
+    ["a user on another host, at reviews' address", web, at(addressOf(north))],
     ...(hasIpv6()
       ? ([
           ["a user on reviews' own host, at ::1", north, at("::1")],
@@ -112,15 +112,15 @@ async function otherUsersAreDenied(
  * would allow the call.
  */
 export async function refusalIsExplained(context: CheckContext, decision: string): Promise<string> {
-  context.log("why the last of them was refused");
+  context.log("explaining the last denial");
   const { operator } = context.demo;
   const output = await operator.runOrThrow("explain", decision);
   for (const part of [POLICY, "spec.rules[0].from[0].source.principals", "to admit it:"])
     assertThat(
       output.includes(part),
-      () => `meshctl explain ${decision} does not say ${part}: ${output}`,
+      () => `meshctl explain ${decision} does not print ${part}: ${output}`,
     );
-  return `\`${operator.commandLine()} explain ${decision}\` says why`;
+  return `\`${operator.commandLine()} explain ${decision}\` shows the reason`;
 }
 
 /**
@@ -128,7 +128,7 @@ export async function refusalIsExplained(context: CheckContext, decision: string
  * listener.
  */
 async function virtualAddressesLeadNowhere(context: CheckContext): Promise<void> {
-  context.log("virtual addresses of no service");
+  context.log("unassigned virtual IPs");
   const addresses = [UNUSED_VIP, ...(hasIpv6() ? [UNUSED_VIP6] : [])];
   for (const host of addresses) {
     const job = requests({ host, port: HTTP_PORT }, PATH, { times: TIMES });
@@ -136,7 +136,7 @@ async function virtualAddressesLeadNowhere(context: CheckContext): Promise<void>
     const cut = ["reset", "closed", "refused"].reduce((sum, how) => sum + (outcomes[how] ?? 0), 0);
     assertThat(
       cut === TIMES,
-      () => `${host}:${HTTP_PORT}, which is no service, gave ${formatOutcomes(outcomes)}`,
+      () => `${host}:${HTTP_PORT}, which is not a service, gave ${formatOutcomes(outcomes)}`,
     );
   }
 }
@@ -148,12 +148,12 @@ const UNUSED_VIP6 = "2001:2::c8c8";
  * number of dials.
  */
 async function listenersAreCut(context: CheckContext): Promise<number> {
-  context.log("dialling a workload's listener");
+  context.log("connecting directly to a workload's listener");
   const snapshot = await agentSnapshot(web);
   const listener = snapshot?.workloads.find(({ name }) => name === "productpage");
   const vip = snapshot?.services.find(({ name }) => name === "reviews")?.vip4;
   if (listener === undefined || vip === undefined)
-    throw new Error("the agent on web knows no productpage, or no address of reviews");
+    throw new Error("the agent on web lacks productpage or the address of reviews");
   const port = listener.outboundPort;
   const ways: readonly (readonly [from: DemoHost, address: string])[] = [
     [web, "127.0.0.1"],
@@ -191,12 +191,15 @@ async function listenersAreCut(context: CheckContext): Promise<number> {
   const counted = (await directDials(web)) - before;
   // A virtual address has no such port, so the kernel refuses the connection.
   const dials = ways.filter(([, address]) => address !== vip).length * TIMES;
-  assertThat(counted === dials, () => `of ${dials} dials of a listener ${counted} were counted`);
+  assertThat(
+    counted === dials,
+    () => `${counted} of ${dials} direct connections to a listener were counted`,
+  );
   return dials;
 }
 
 async function hangUpsBorrowNoIdentity(context: CheckContext): Promise<string> {
-  context.log(`${HANG_UPS} connections of a stranger that send and close at once`);
+  context.log(`${HANG_UPS} connections from another user that send and close immediately`);
   const before = await countsByPrincipal();
   const { outcomes, tookMs } = await measure(context, web, UID.otherUser, {
     is: "hang-up",
@@ -217,17 +220,14 @@ async function hangUpsBorrowNoIdentity(context: CheckContext): Promise<string> {
     const found = others.map(
       ([principal, count]) => `${count - (before.get(principal) ?? 0)} as ${principal}`,
     );
-    return `connections of a stranger count as somebody else's: ${found.join(", ")}`;
+    return `another user's connections were attributed to the wrong identity: ${found.join(", ")}`;
   });
   const own = [...after].reduce(
     (sum, [principal, count]) => sum + count - (before.get(principal) ?? 0),
     0,
   );
-  assertThat(
-    own >= HANG_UPS,
-    () => `only ${own} of the stranger's connections were counted at all`,
-  );
-  return `${HANG_UPS} hang-ups of a stranger in ${(tookMs / 1000).toFixed(1)} s, 0 of ${own} counted as another's`;
+  assertThat(own >= HANG_UPS, () => `only ${own} of the other user's connections were counted`);
+  return `${HANG_UPS} hang-ups by another user in ${(tookMs / 1000).toFixed(1)} s, 0 of ${own} attributed to the wrong identity`;
 }
 
 /** A process outside any workload has the host's identity, or none. */
@@ -270,6 +270,6 @@ const DIRECT_DIALS = "ironmesh_listener_direct_connections_total";
 
 async function samplesOf(host: DemoHost): Promise<readonly Sample[]> {
   const text = await agentMetrics(host);
-  if (text === undefined) throw new Error(`the agent on ${host.name} tells no metrics`);
+  if (text === undefined) throw new Error(`the agent on ${host.name} returned no metrics`);
   return parseMetrics(text);
 }

@@ -26,7 +26,7 @@ interface Shares {
 
 export const canary: Step = {
   number: 3,
-  claim: "a canary moves by Istio's YAML",
+  claim: "Istio's YAML shifts traffic to a canary",
   async run(context) {
     const { operator } = context.demo;
     try {
@@ -47,7 +47,7 @@ const LOAD_STARTS_MS = 1_500;
 
 async function shiftTraffic(context: CheckContext): Promise<string> {
   const figures: string[] = [];
-  context.log("the load gets under way");
+  context.log("waiting for the load to start");
   await new Promise((resolve) => setTimeout(resolve, LOAD_STARTS_MS));
   for (const [file, expected] of [
     ["canary-90-10.yaml", { v1: 90, v2: 10 }],
@@ -85,7 +85,7 @@ export async function applyEverywhere(context: CheckContext, file: ExampleName):
   // The user's total wait may be at most twice the limit.
   assertWithin(
     context,
-    `${file}, the command's own time included,`,
+    `${file}, including the command's run time,`,
     waitedMs,
     2 * REACHES_ALL_WITHIN_MS,
   );
@@ -123,7 +123,7 @@ function shareText(seen: Shares, expected: Shares): string {
     const share = (100 * (seen[version] ?? 0)) / PAGES;
     assertThat(
       Math.abs(share - percent) <= POINTS,
-      () => `${version} got ${share.toFixed(1)}% in place of ${percent}% (${formatOutcomes(seen)})`,
+      () => `${version} got ${share.toFixed(1)}% instead of ${percent}% (${formatOutcomes(seen)})`,
     );
     return share.toFixed(1);
   });

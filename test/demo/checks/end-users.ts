@@ -20,7 +20,7 @@ const TIMES = 50;
 
 export const endUsers: Step = {
   number: 14,
-  claim: "only who brings a valid token gets an answer",
+  claim: "only requests with a valid JWT are allowed",
   async run(context) {
     const reachedMs = await applyEverywhere(context, FILE);
     const [, token = ""] = /Bearer ([\w.-]+)/.exec(YAML_SOURCES[FILE]) ?? [];
@@ -29,10 +29,10 @@ export const endUsers: Step = {
     await expectStatus(context, "without a token", {}, "403");
     await expectStatus(context, "alice", { authorization: `Bearer ${token}` }, "200");
     const forged = { authorization: `Bearer ${head}.${root}.${signature}` };
-    await expectStatus(context, "who changed her token", forged, "401");
+    await expectStatus(context, "with a forged token", forged, "401");
     await context.demo.operator.delete("authorizationpolicy", "details-need-a-token");
     await context.demo.operator.delete("requestauthentication", "details");
-    return `in force after ${reachedMs} ms; of ${TIMES} requests each, alice's got 200, those without a token 403, those with a changed one 401`;
+    return `applied after ${reachedMs} ms; of ${TIMES} requests each, alice's got 200, those without a token 403, those with a forged one 401`;
   },
 };
 

@@ -31,11 +31,11 @@ export const extAuthz: Step = {
     await expectOnly(context, "with a key", KEY, "200");
     await expectOnly(context, "without a key", {}, "403");
     await ended(gatekeeper);
-    const slowest = await expectOnly(context, "while the gatekeeper is dead", KEY, "403");
-    assertThat(slowest <= SLOWEST_MS * context.slack, () => `a refusal took ${slowest} ms`);
+    const slowest = await expectOnly(context, "while the gatekeeper is down", KEY, "403");
+    assertThat(slowest <= SLOWEST_MS * context.slack, () => `a denial took ${slowest} ms`);
     gatekeeper = startGatekeeper(demo.lab);
     await until(
-      "the gatekeeper again",
+      "the gatekeeper to restart",
       10_000,
       async () => (await sendRequests(context, KEY, 1)).is200,
     );
@@ -43,7 +43,7 @@ export const extAuthz: Step = {
     await demo.operator.delete("authorizationpolicy", "details-by-gatekeeper");
     await demo.operator.delete("workload", "gatekeeper");
     await ended(gatekeeper);
-    return `${TIMES} requests each: with a key 200, without one 403, while it was dead 403 within ${slowest} ms, then 200 again`;
+    return `${TIMES} requests each: with a key 200, without one 403, while the authorizer was down 403 within ${slowest} ms, then 200 again`;
   },
 };
 

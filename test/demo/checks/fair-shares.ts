@@ -22,25 +22,25 @@ const web = hostOf("productpage");
 
 export const fairShares: Step = {
   number: 13,
-  claim: "a caller that sends 50 times its share starves nobody",
+  claim: "a client that sends 50 times its share does not starve other clients",
   async run(context) {
     await applyEverywhere(context, "fair-shares.yaml");
     const atRest = await productpageP99(context, "at rest");
     const greedy = measure(context, web, UID.otherUser, requests(DETAILS, PATH, GREEDY));
     await new Promise((resolve) => setTimeout(resolve, 500)); // by then its queue is long
-    const beside = await productpageP99(context, "beside a greedy caller");
+    const beside = await productpageP99(context, "alongside a greedy client");
     const { outcomes } = await greedy;
     await context.demo.operator.delete("concurrencylimit", "details");
     const [before, after] = [Math.round(atRest), Math.round(beside)];
     const most = 2 * atRest * context.slack;
     assertThat(beside <= most, () => `productpage's p99 went from ${before} to ${after} ms`);
-    return `productpage's p99 ${before} ms at rest, ${after} ms beside 200 requests at once of another (${formatOutcomes(outcomes)})`;
+    return `productpage's p99 ${before} ms when idle, ${after} ms alongside 200 concurrent requests from another client (${formatOutcomes(outcomes)})`;
   },
 };
 
 /** Resolves to productpage's p99 in milliseconds. Asserts that no request fails. */
 async function productpageP99(context: CheckContext, when: string): Promise<number> {
-  context.log(`productpage asks details ${when}`);
+  context.log(`productpage calls details ${when}`);
   const job = requests(DETAILS, PATH, MODEST);
   const { outcomes, p99Ms } = await measure(context, web, UID.productpage, job);
   assertThat(

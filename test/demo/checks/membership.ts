@@ -24,7 +24,7 @@ import { assertThat, type CheckContext, type Step } from "./step.ts";
 
 export const membership: Step = {
   number: 1,
-  claim: "five agents joined by token, are current, and false claims are refused",
+  claim: "five agents join by token and are in sync, and invalid credentials are rejected",
   async run(context) {
     const version = await allAreCurrent(context);
     let certificates = 0;
@@ -34,12 +34,12 @@ export const membership: Step = {
       await wrongCaIsRefused(context),
       await foreignIdentityIsRefused(context),
     ];
-    return `${HOSTS.length} agents at version ${version}, ${certificates} certificates; refused: ${refusals.join(", ")}`;
+    return `${HOSTS.length} agents at version ${version}, ${certificates} certificates; rejected: ${refusals.join(", ")}`;
   },
 };
 
 async function allAreCurrent({ demo: { operator } }: CheckContext): Promise<number> {
-  await until("every agent is current", 5_000, () => operator.areAllCurrent());
+  await until("all agents to be in sync", 5_000, () => operator.areAllCurrent());
   const all = await Promise.all(HOSTS.map(agentStatus));
   const disconnected = HOSTS.filter((_, i) => all[i]?.server.isConnected !== true);
   assertThat(
@@ -80,12 +80,12 @@ async function usedTokenIsRefused({ demo, log }: CheckContext): Promise<string> 
   const host = hostNamed("web");
   const again = await tryToJoin(demo.lab, host, demo.tokens.get(host.name) ?? "", "again");
   const output = again.stderr + again.stdout;
-  assertThat(again.code !== 0 && /used/.test(output), () => `a used token was taken: ${output}`);
+  assertThat(again.code !== 0 && /used/.test(output), () => `a used token was accepted: ${output}`);
   return "a used token";
 }
 
 async function wrongCaIsRefused({ demo, log }: CheckContext): Promise<string> {
-  log("a token that pins another authority");
+  log("a token that pins another CA");
   const host = hostNamed("web");
   const parsed = parseJoinToken(await demo.operator.createToken(host.name, grantOf(host)));
   if (!parsed.ok) throw new Error(`a fresh token does not parse: ${parsed.error}`);
@@ -93,30 +93,30 @@ async function wrongCaIsRefused({ demo, log }: CheckContext): Promise<string> {
   const token = writeJoinToken({ ...parsed.value, caSha256 });
   const joined = await tryToJoin(demo.lab, host, token, "other-ca");
   const output = joined.stderr + joined.stdout;
-  assertThat(joined.code !== 0, () => "a token with a wrong CA hash was taken");
+  assertThat(joined.code !== 0, () => "a token with a wrong CA hash was accepted");
   assertThat(
     /CA|certificate|authority/i.test(output),
-    () => `it was refused for another reason: ${output}`,
+    () => `the token was rejected for another reason: ${output}`,
   );
   return "a wrong CA hash";
 }
 
 /** Host stock, with its own key and certificate, requests productpage's identity. */
 async function foreignIdentityIsRefused({ demo, log }: CheckContext): Promise<string> {
-  log("a certificate for somebody else");
+  log("a certificate for another identity");
   const host = hostNamed("stock");
   const trustDomain = (await agentSnapshot(host))?.trustDomain ?? "";
   const identity = `spiffe://${trustDomain}/ns/default/sa/productpage`;
-  assertThat(parseSpiffeId(identity).ok, () => `${identity} is no SPIFFE ID`);
+  assertThat(parseSpiffeId(identity).ok, () => `${identity} is not a SPIFFE ID`);
   const command = helperCommand("claim", { stateDir: stateOf(host), identity });
   const { code, stdout, stderr } = await demo.lab.run(namespaceOf(host), command, {
     uid: UID.agent,
   });
-  assertThat(code === 0, () => `asking for a certificate failed: ${stderr}`);
+  assertThat(code === 0, () => `the certificate request failed: ${stderr}`);
   const result = JSON.parse(stdout) as ClaimResult;
   assertThat(
     result.status === 403 && result.code === "identity_not_granted",
-    () => `a CSR for ${identity} was answered ${result.status} ${result.code}`,
+    () => `a CSR for ${identity} got ${result.status} ${result.code}`,
   );
   return "a CSR outside the grant";
 }

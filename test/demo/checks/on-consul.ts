@@ -48,7 +48,7 @@ const STORY: readonly Step[] = [membership, wire, canary, peerAuthentication, au
 
 export const onConsul: Step = {
   number: 12,
-  claim: "the same five steps hold with the mesh in a real Consul, and its outage costs nothing",
+  claim: "the same five steps pass on a real Consul, and a Consul outage does not affect traffic",
   async run(context) {
     for (const step of STORY) {
       const log = (text: string): void => context.log(`step ${step.number} on Consul: ${text}`);
@@ -71,7 +71,7 @@ export const onConsul: Step = {
  */
 async function oneCatalog(context: CheckContext): Promise<string> {
   const { demo, log } = context;
-  log("a service that only Consul knows");
+  log("a service registered only in Consul");
   const startedMs = performance.now();
   const flags = [`-name=${FOUND}`, `-address=${gatewayOf(web)}`, "-port=80"];
   await runConsul(demo.lab, "services", "register", ...flags);
@@ -84,13 +84,14 @@ async function oneCatalog(context: CheckContext): Promise<string> {
   const identity = (await untilKnown(ALIAS)).mesh?.identity;
   assertThat(
     identity?.endsWith("/sa/details") === true,
-    () => `details under the name ${ALIAS} is dialled as ${identity ?? "nobody, in plaintext"}`,
+    () =>
+      `details under the name ${ALIAS} is dialled as ${identity ?? "plaintext, with no identity"}`,
   );
   await callFound(context, ALIAS, HTTP_PORT, "/details/0");
   const listed = (await runConsul(demo.lab, "catalog", "services")).split("\n");
   const missing = MESHED.filter((name) => !listed.includes(name));
-  assertThat(missing.length === 0, () => `Consul does not know ${missing.join(", ")}`);
-  return `a service registered in Consul called by name after ${knownMs} ms, a workload found there dialled by mesh, ${MESHED.length} of the mesh's found there`;
+  assertThat(missing.length === 0, () => `Consul does not list ${missing.join(", ")}`);
+  return `a service registered in Consul called by name after ${knownMs} ms, a workload from its catalog reached by mTLS, ${MESHED.length} mesh services listed in Consul`;
 }
 
 /** Waits until web's agent has an endpoint of the service, and returns the first one. */
@@ -133,10 +134,10 @@ async function withoutConsul(context: CheckContext): Promise<string> {
   assertThat(refused.code !== 0, () => "an apply was accepted without Consul");
   assertThat(
     output.includes("Consul at http") && output.includes("nothing was stored"),
-    () => `without Consul an apply said: ${output}`,
+    () => `without Consul an apply printed: ${output}`,
   );
   const { consulOutageSeconds } = context.effort;
-  log(`and stays away for ${consulOutageSeconds} s`);
+  log(`Consul stays down for ${consulOutageSeconds} s`);
   await new Promise((resolve) => setTimeout(resolve, consulOutageSeconds * 1_000));
   const after = await versions();
   assertThat(
@@ -149,5 +150,5 @@ async function withoutConsul(context: CheckContext): Promise<string> {
   await untilConsulServes(demo.lab);
   const reachedMs = await applyEverywhere(context, "permissive.yaml");
   await demo.operator.delete("peerauthentication", "default");
-  return `Consul killed for ${consulOutageSeconds} s: an apply refused after ${refusedMs} ms naming it, all agents kept their versions; back: a change in force after ${reachedMs} ms`;
+  return `Consul killed for ${consulOutageSeconds} s: an apply rejected after ${refusedMs} ms naming Consul, all agents kept their versions; after its restart: a change applied after ${reachedMs} ms`;
 }

@@ -19,7 +19,7 @@ const TIMES = 20;
 
 export const peerAuthentication: Step = {
   number: 4,
-  claim: "STRICT refuses a plaintext client without an agent, PERMISSIVE lets it in",
+  claim: "STRICT rejects a plaintext client without an agent, and PERMISSIVE accepts it",
   run: (context) => underLoad(context, () => switchModes(context)),
 };
 
@@ -39,7 +39,7 @@ async function switchModes(context: CheckContext): Promise<string> {
   );
   assertThat(
     isOnly(meshed.outcomes, "200", TIMES),
-    () => `under STRICT the mesh's own caller got ${formatOutcomes(meshed.outcomes)}`,
+    () => `under STRICT a mesh client got ${formatOutcomes(meshed.outcomes)}`,
   );
   const permissiveMs = await applyEverywhere(context, "permissive.yaml");
   const admitted = await requestInPlaintext(context);
@@ -48,7 +48,7 @@ async function switchModes(context: CheckContext): Promise<string> {
     () => `under PERMISSIVE a plaintext client got ${formatOutcomes(admitted)}`,
   );
   await context.demo.operator.delete("peerauthentication", "default");
-  return `STRICT ${refusals} of ${TIMES} refused (in force after ${strictMs} ms), PERMISSIVE ${TIMES} of ${TIMES} answered (after ${permissiveMs} ms)`;
+  return `STRICT ${refusals} of ${TIMES} rejected (applied after ${strictMs} ms), PERMISSIVE ${TIMES} of ${TIMES} accepted (after ${permissiveMs} ms)`;
 }
 
 /** Uses a new connection per request, so that each is decided separately. */

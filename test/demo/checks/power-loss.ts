@@ -43,7 +43,7 @@ const UNDER_WAY_MS = 3_000;
 
 export const powerLoss: Step = {
   number: 6,
-  claim: "a host that loses power, freezes or falls silent gets no traffic, and no request fails",
+  claim: "a host that loses power, freezes or cannot send gets no traffic, and no request fails",
   async run(context) {
     await untilSeen(false);
     const windows: number[] = [];
@@ -56,7 +56,7 @@ export const powerLoss: Step = {
             windows.push(await windowOf(context, () => context.demo.powerOff(VICTIM)));
             await new Promise((resolve) => setTimeout(resolve, UNDER_WAY_MS));
             excuseFailures();
-            return `after it ${await ratings(context)}`;
+            return `afterwards ${await ratings(context)}`;
           }),
         );
       } finally {
@@ -65,13 +65,13 @@ export const powerLoss: Step = {
       await untilSeen(false);
     }
     const figures = [
-      `power off to no balancer picking it: ${windowsText(windows)}`,
+      `from power loss to removal from all load balancers: ${windowsText(windows)}`,
       loads.at(-1) ?? "",
-      `frozen agent found after ${await frozen(context)} ms`,
+      `frozen agent detected after ${await frozen(context)} ms`,
       `one-way cut after ${await cutOneWay(context)} ms`,
     ];
     // The cut can delay the victim's session with the server, which then recovers later than its gossip.
-    await until("every agent is current", RECONNECTS_WITHIN_MS, () =>
+    await until("all agents to be in sync", RECONNECTS_WITHIN_MS, () =>
       context.demo.operator.areAllCurrent(),
     );
     return figures.join("; ");
@@ -81,11 +81,11 @@ export const powerLoss: Step = {
 function windowsText(windows: readonly number[]): string {
   const sorted = windows.map(Math.round).sort((a, b) => a - b);
   if (sorted.length === 1) return `${sorted[0]} ms`;
-  return `p50 ${sorted[Math.floor(sorted.length / 2)]} ms, most ${sorted.at(-1)} ms of ${sorted.length}`;
+  return `p50 ${sorted[Math.floor(sorted.length / 2)]} ms, max ${sorted.at(-1)} ms of ${sorted.length}`;
 }
 
 async function frozen(context: CheckContext): Promise<number> {
-  context.log("its agent is frozen");
+  context.log("freezing the host's agent");
   const agent = context.demo.agentOn(VICTIM);
   try {
     const ms = await windowOf(context, () => Promise.resolve(agent.signal("SIGSTOP")));
@@ -98,7 +98,7 @@ async function frozen(context: CheckContext): Promise<number> {
 }
 
 async function cutOneWay(context: CheckContext): Promise<number> {
-  context.log("what it sends gets nowhere");
+  context.log("dropping the host's outgoing packets");
   const { lab } = context.demo;
   const rule = ["FORWARD", "-s", addressOf(VICTIM), "-j", "DROP"];
   const iptables = async (how: "-I" | "-D"): Promise<void> => {
@@ -126,7 +126,7 @@ async function windowOf(
   const startedMs = performance.now();
   await strike();
   const foundMs = await untilSeen(true);
-  assertWithin(context, "the last agent's finding out", foundMs - startedMs, WINDOW_MAX_MS);
+  assertWithin(context, "detection by the last agent", foundMs - startedMs, WINDOW_MAX_MS);
   return foundMs - startedMs;
 }
 
@@ -157,7 +157,7 @@ function isSeen(view: MembersResponse | undefined, isDown: boolean): boolean {
 function victimStateIn(view: MembersResponse | undefined): string {
   const member = view?.members.find(({ name }) => name === VICTIM.name);
   return member === undefined
-    ? "does not know it"
+    ? "not a member"
     : `${member.status}, ${member.isDown ? "down" : "up"}`;
 }
 
@@ -168,7 +168,7 @@ async function ratings(context: CheckContext): Promise<string> {
   const { outcomes } = await measure(context, hostOf("visitor"), UID.visitor, job);
   assertThat(
     isOnly(outcomes, "200", TIMES),
-    () => `with it away ${TIMES} requests gave ${formatOutcomes(outcomes)}`,
+    () => `with the host down, ${TIMES} requests gave ${formatOutcomes(outcomes)}`,
   );
-  return `${TIMES} of ${TIMES} requests answered`;
+  return `${TIMES} of ${TIMES} requests succeeded`;
 }

@@ -32,10 +32,10 @@ const south = hostOf("reviews-v2");
 
 export const removal: Step = {
   number: 11,
-  claim: "redirect remove and leave --purge leave nothing of ours",
+  claim: "redirect remove and leave --purge leave nothing behind",
   async run(context) {
     const { demo, log } = context;
-    log("an agent that is stopped leaves its redirect");
+    log("a stopped agent keeps its redirect");
     await demo.agentOn(south).stop("SIGTERM");
     const installed = await leftOn(context, south);
     assertThat(
@@ -45,7 +45,7 @@ export const removal: Step = {
     const refused = await requestInPlaintext(context);
     assertThat(
       (refused["200"] ?? 0) === 0,
-      () => `past a stopped agent: ${formatOutcomes(refused)}`,
+      () => `with the agent stopped: ${formatOutcomes(refused)}`,
     );
     log("meshctl redirect remove");
     await meshctl(context, "redirect", "remove");
@@ -59,9 +59,9 @@ export const removal: Step = {
     await demo.agentOn(south).start();
     await until("the agent on south", 15_000, () => isAgentReady(south));
     const again = (await leftOn(context, south)).length;
-    assertThat(again > 0, () => "the agent did not put its redirect back");
+    assertThat(again > 0, () => "the agent did not restore its redirect");
     const gone = await leave(context);
-    return `of ${installed.length} lines in the kernel 0 left, the app answers ${TIMES} of ${TIMES} as before the mesh; back with the agent; ${gone}`;
+    return `0 of ${installed.length} lines left in the kernel, the app serves ${TIMES} of ${TIMES} requests without the mesh; the agent restores the redirect; ${gone}`;
   },
 };
 
@@ -83,9 +83,9 @@ async function leave(context: CheckContext): Promise<string> {
   const { hosts } = await context.demo.operator.status();
   assertThat(
     !hosts.some(({ name }) => name === south.name),
-    () => "the config server still lists it",
+    () => "the config server still lists the host",
   );
-  return "leave --purge: no rule, route, file or process of ours, and the config server has forgotten the host";
+  return "leave --purge: no rule, route, file or process is left, and the config server has removed the host";
 }
 
 /** Processes of the agent's user on south. */

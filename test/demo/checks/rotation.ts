@@ -17,7 +17,7 @@ const SETTLES_WITHIN_MS = 20_000;
 
 export const rotation: Step = {
   number: 8,
-  claim: `certificates of ${LIFETIME_S} s rotate ${ROTATIONS} times under load, the server's own too`,
+  claim: `certificates of ${LIFETIME_S} s rotate ${ROTATIONS} times under load, including the server's`,
   async run(context) {
     await restartServer(context, ["--certificate-lifetime", `${LIFETIME_S}`]);
     const figures = await underLoad(context, () => rotate(context));
@@ -25,7 +25,7 @@ export const rotation: Step = {
     const lives = (await certificates()).map((one) => one.notAfterMs - one.issuedAtMs);
     assertThat(
       Math.min(...lives) > 3_600_000,
-      () => "a certificate of the test's lifetime is left",
+      () => "a short-lived test certificate is still in use",
     );
     return figures;
   },
@@ -38,7 +38,7 @@ async function restartServer(
   { demo, log }: CheckContext,
   options: readonly string[],
 ): Promise<void> {
-  log(`the server starts again${options.length === 0 ? "" : ` with ${options.join(" ")}`}`);
+  log(`restarting the server${options.length === 0 ? "" : ` with ${options.join(" ")}`}`);
   await demo.server.stop("SIGTERM");
   demo.serverOptions = options;
   await demo.server.start();
@@ -83,7 +83,7 @@ async function rotate({ demo, log }: CheckContext): Promise<string> {
         note(key, issuedAtMs);
         assertThat(
           notAfterMs - issuedAtMs <= LIFETIME_S * 1_000,
-          () => `${key} lives longer than told`,
+          () => `${key} has a longer lifetime than configured`,
         );
         assertThat(notAfterMs > Date.now(), () => `${key} expired before it was replaced`);
       }
@@ -109,7 +109,9 @@ function serverSerial(port: number): Promise<string> {
       socket.destroy();
       resolve(serialNumber);
     });
-    socket.setTimeout(SETTLES_WITHIN_MS, () => socket.destroy(new Error("no TLS in time")));
+    socket.setTimeout(SETTLES_WITHIN_MS, () =>
+      socket.destroy(new Error("TLS handshake timed out")),
+    );
     socket.on("error", reject);
   });
 }

@@ -103,8 +103,8 @@ export async function runChecks(
   const total = (progress.elapsedMs() / 1000).toFixed(1);
   progress.line(
     failed === 0
-      ? colors.green(`all ${steps.length} steps hold, ${total} s in all`)
-      : colors.red(`${failed} of ${steps.length} steps do not hold, ${total} s in all`),
+      ? colors.green(`all ${steps.length} steps passed in ${total} s`)
+      : colors.red(`${failed} of ${steps.length} steps failed in ${total} s`),
   );
   return failed === 0 ? 0 : 1;
 }

@@ -27,7 +27,7 @@ export async function squatOnPorts(context: CheckContext): Promise<string> {
   const reviews = snapshot?.services.find(({ name }) => name === "reviews");
   const page = snapshot?.services.find(({ name }) => name === "productpage");
   if (own === undefined || reviews === undefined || page === undefined)
-    throw new Error("the agent on web does not know what the bookstore declared");
+    throw new Error("the agent on web lacks the bookstore's configuration");
   log("another user tries to take a dead agent's ports");
   await demo.agentOn(web).stop("SIGKILL");
   const squatter = await Squatter.start(context, portsOf(own.outboundPort));
@@ -35,9 +35,9 @@ export async function squatOnPorts(context: CheckContext): Promise<string> {
   const ways: readonly (readonly [description: string, ...how: Parameters<typeof call>])[] = [
     ...vips.map((vip) => ["productpage", context, web, UID.productpage, vip ?? ""] as const),
     ...vips.map(
-      (vip) => ["a user of no workload", context, web, UID.otherUser, vip ?? ""] as const,
+      (vip) => ["a user without a workload", context, web, UID.otherUser, vip ?? ""] as const,
     ),
-    ["a caller of web's service", context, hostOf("visitor"), UID.visitor, page.vip4 ?? ""],
+    ["a client of web's service", context, hostOf("visitor"), UID.visitor, page.vip4 ?? ""],
     ["a plaintext client", context, ROUTER, UID.bystander, addressOf(web)],
   ];
   let bound = 0;
@@ -57,7 +57,7 @@ export async function squatOnPorts(context: CheckContext): Promise<string> {
     await until("the agent on web", 15_000, () => isAgentReady(web));
     assertThat(
       connections + bytes === 0,
-      () => `he got ${connections} connections, ${bytes} bytes`,
+      () => `the other user got ${connections} connections, ${bytes} bytes`,
     );
   }
   return `another user got ${bound} of ${squatter.count} ports of a dead agent, and 0 of ${ways.length * TIMES} connections`;
@@ -116,7 +116,7 @@ class Squatter {
     });
     const ended = new Promise<void>((resolve) => child.once("close", () => resolve()));
     await until("the other user's listeners", 5_000, () => {
-      if (child.exitCode !== null) throw new Error("the other user's program ended");
+      if (child.exitCode !== null) throw new Error("the other user's program exited");
       return Promise.resolve(output.startsWith("ready\n"));
     });
     return new Squatter(listen.length, async () => {

@@ -51,7 +51,8 @@ export function assertWithin(
   const rounded = Math.round(ms);
   assertThat(
     ms <= limitMs * slack,
-    () => `${what} took ${rounded} ms; at most ${limitMs}${slack === 1 ? "" : ` times ${slack}`}`,
+    () =>
+      `${what} took ${rounded} ms; the limit is ${limitMs}${slack === 1 ? "" : ` times ${slack}`}`,
   );
   return `${rounded} ms`;
 }
@@ -69,7 +70,7 @@ export async function measure(
   const finished = await lab.run(namespace, command, { uid, timeoutMs: 60_000 });
   if (finished.code !== 0)
     throw new Error(
-      `a measurement on ${namespace} ended with ${finished.code}: ${finished.stderr}`,
+      `a measurement on ${namespace} exited with ${finished.code}: ${finished.stderr}`,
     );
   return JSON.parse(finished.stdout) as MeasureResult;
 }

@@ -37,7 +37,7 @@ export async function underLoad(
     await ended;
   }
   const seen = counts;
-  if (seen === undefined) throw new Error("the load told nothing");
+  if (seen === undefined) throw new Error("the load generator reported nothing");
   const { failures, keptAlive, fresh, echoed } = seen;
   const left = Object.entries(failures)
     .map(([outcome, times]) => [outcome, times - (excused[outcome] ?? 0)] as const)

@@ -30,9 +30,9 @@ const web = hostOf("productpage");
  * caller awaited, and return it once more.
  */
 async function flushStaleDns(url: string): Promise<string> {
-  const missed = await untilWholePage("a whole page", url, GIVES_UP_MS);
-  assertThat(missed <= 1, () => `${missed} pages were not whole once all agents were ready`);
-  return missed === 0 ? "" : "one page not whole before the load, by what a program remembered; ";
+  const missed = await untilWholePage("a complete page", url, GIVES_UP_MS);
+  assertThat(missed <= 1, () => `${missed} pages were incomplete after all agents were ready`);
+  return missed === 0 ? "" : "one incomplete page before the load, from a stale DNS answer; ";
 }
 
 export const upgrade: Step = {
@@ -46,14 +46,14 @@ export const upgrade: Step = {
     await Promise.all(HOSTS.map((host) => demo.agentOn(host).stop("SIGTERM")));
     await Promise.all(HOSTS.map((host) => demo.agentOn(host).start()));
     demo.agentOptions = [];
-    await until("every agent", GIVES_UP_MS, async () =>
+    await until("all agents", GIVES_UP_MS, async () =>
       (await Promise.all(HOSTS.map(isAgentReady))).every(Boolean),
     );
     const staleDnsNote = await flushStaleDns(context.url);
     await demo.lab.replaceExecutable();
     const old: number[] = [];
     const areGone = (): Promise<void> =>
-      until("the old processes' end", (limitS + 5) * 1_000, () =>
+      until("the old processes to exit", (limitS + 5) * 1_000, () =>
         Promise.resolve(!old.some(isRunning)),
       );
     const figures = await underLoad(context, () => upgradeAll(context, old)).catch(
@@ -63,7 +63,7 @@ export const upgrade: Step = {
       },
     );
     const endedMs = Date.now();
-    log("the old processes end");
+    log("waiting for the old processes to exit");
     await areGone();
     const leftMs = Date.now() - endedMs;
     return `${staleDnsNote}${figures}; the last old process was gone ${(leftMs / 1_000).toFixed(1)} s after the load (limit ${limitS} s from its upgrade)`;
@@ -96,7 +96,7 @@ async function upgradeAll(context: CheckContext, old: number[]): Promise<string>
     admin.failed === 0,
     () => `the admin socket failed ${admin.failed} of ${admin.requestCount} times`,
   );
-  return `${old.length} agents upgraded, the slowest in ${Math.round(Math.max(...tookMs))} ms; meanwhile ${requestCount} health checks and ${admin.requestCount} questions to the admin socket, 0 failed`;
+  return `${old.length} agents upgraded, the slowest in ${Math.round(Math.max(...tookMs))} ms; meanwhile ${requestCount} health checks and ${admin.requestCount} requests to the admin socket, 0 failed`;
 }
 
 /** Returns the old process's pid. */
@@ -107,11 +107,11 @@ async function upgradeOne({ demo }: CheckContext, host: DemoHost): Promise<numbe
   assertThat(ran.code === 0, () => `meshctl upgrade on ${host.name}: ${ran.stderr}`);
   const after = await agentStatus(host);
   if (before === undefined || after === undefined)
-    throw new Error(`the agent on ${host.name} does not answer`);
+    throw new Error(`the agent on ${host.name} does not respond`);
   assertThat(after.pid !== before.pid, () => `${host.name} still has process ${before.pid}`);
   assertThat(
     fileOf(after.pid) !== fileOf(before.pid),
-    () => `${host.name} runs the old file in its new process`,
+    () => `${host.name} runs the old executable in its new process`,
   );
   // A new session reports the server's version number, even after changes that did not affect the
   // host.

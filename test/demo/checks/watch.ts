@@ -63,7 +63,7 @@ export class Watch {
   async untilSeen(outcome: string, sinceMs: number, withinMs: number): Promise<number> {
     let at: number | undefined;
     await until(
-      `an answer of ${outcome}`,
+      `the outcome ${outcome}`,
       withinMs,
       () => {
         at = this.firstAt(outcome, sinceMs);

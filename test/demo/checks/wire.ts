@@ -31,11 +31,11 @@ const TLS13 = 0x0304;
 
 export const wire: Step = {
   number: 2,
-  claim: "pages come through the mesh, TLS 1.3 on the wire and no plaintext of ours",
+  claim: "pages load through the mesh, with TLS 1.3 and no plaintext on the wire",
   async run(context) {
     const { capture, url, log } = context;
-    if (capture === undefined) throw new Error("the capture does not run");
-    log(`asking for ${PAGES} pages`);
+    if (capture === undefined) throw new Error("the capture is not running");
+    log(`requesting ${PAGES} pages`);
     const target = { host: "127.0.0.1", port: Number(new URL(url).port) };
     for (let i = 0; i < PAGES; i++) {
       const headers = { "end-user": MARKER };
@@ -47,7 +47,7 @@ export const wire: Step = {
       const isWhole = reply.status === 200 && !reply.body.includes("Error fetching");
       assertThat(
         isWhole,
-        () => `page ${i + 1} came with ${reply.status}: ${reply.body.slice(0, 300)}`,
+        () => `page ${i + 1} returned ${reply.status}: ${reply.body.slice(0, 300)}`,
       );
     }
     const echoed = await measure(context, hostOf("visitor"), UID.visitor, {
@@ -63,7 +63,7 @@ export const wire: Step = {
       () => `the TCP echo gave ${formatOutcomes(echoed.outcomes)} ${echoed.last.body}`,
     );
     const names = await namesWork(context);
-    log("reading what crossed the router");
+    log("reading the router's packet capture");
     return `${names}; ${describe(await capture.stop())}`;
   },
 };
@@ -74,7 +74,7 @@ export const wire: Step = {
  */
 async function namesWork(context: CheckContext): Promise<string> {
   const { demo, log } = context;
-  log("names of the mesh and of the world");
+  log("resolving mesh names and external names");
   const web = hostOf("productpage");
   const lookUp = async (name: string): Promise<string> => {
     const command = ["getent", "ahostsv4", name];
@@ -107,7 +107,7 @@ function describe(flows: readonly Flow[]): string {
     const read = READABLE.find((text) => flow.payload.includes(text));
     assertThat(read === undefined, () => `"${read}" can be read from ${flow.from} to ${flow.to}`);
     const isFine = isGossip(flow) ? isSealed(flow.payload) : isAllTlsRecords(flow.payload);
-    assertThat(isFine, () => `${flow.from} to ${flow.to} is neither TLS nor sealed gossip`);
+    assertThat(isFine, () => `${flow.from} to ${flow.to} is neither TLS nor encrypted gossip`);
   }
   for (const { from, to, payload } of serverFlows) {
     const version = tlsVersionChosen(payload);

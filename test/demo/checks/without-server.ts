@@ -31,14 +31,14 @@ const web = hostOf("productpage");
 
 export const withoutServer: Step = {
   number: 7,
-  claim: "without its config server the mesh goes on, and an agent comes back from disk",
+  claim: "the mesh works without its config server, and an agent restarts from its state on disk",
   async run(context) {
     const { demo, log } = context;
     await applyEverywhere(context, "reviews-only-productpage.yaml");
     await applyEverywhere(context, "strict.yaml");
     const underway = await underLoad(context, () => policyGoesOn(context));
     const restart = await restartFromDisk(context);
-    log("the server returns");
+    log("restarting the server");
     await demo.server.start();
     const startedMs = performance.now();
     await untilConnected(true);
@@ -46,7 +46,7 @@ export const withoutServer: Step = {
     const reachedMs = await applyEverywhere(context, "permissive.yaml");
     await demo.operator.delete("peerauthentication", "default");
     await demo.operator.delete("authorizationpolicy", "reviews-only-productpage");
-    return `${underway}; ${restart}; all agents back ${backMs} ms after the server started, a change in force after ${reachedMs} ms`;
+    return `${underway}; ${restart}; all agents back ${backMs} ms after the server started, a change applied after ${reachedMs} ms`;
   },
 };
 
@@ -55,7 +55,7 @@ async function policyGoesOn(context: CheckContext): Promise<string> {
   log("the server is stopped");
   await demo.server.stop("SIGTERM");
   await untilConnected(false);
-  log("policy and mTLS without it");
+  log("policy and mTLS without the server");
   const get = requests(REVIEWS, PATH, { times: TIMES, isFresh: true });
   const own = (await measure(context, web, UID.productpage, get)).outcomes;
   assertThat(
@@ -65,7 +65,7 @@ async function policyGoesOn(context: CheckContext): Promise<string> {
   const other = (await measure(context, web, UID.otherUser, get)).outcomes;
   assertThat(
     isOnly(other, "403", TIMES),
-    () => `without the server a stranger got ${formatOutcomes(other)}`,
+    () => `without the server another user got ${formatOutcomes(other)}`,
   );
   const plainly = inboundTarget(hostOf("details"));
   const job = requests(plainly, "/details/0", { times: TIMES, isFresh: true });
@@ -75,15 +75,15 @@ async function policyGoesOn(context: CheckContext): Promise<string> {
     cut === TIMES,
     () => `without the server a plaintext client got ${formatOutcomes(plain)}`,
   );
-  return `server away: ${TIMES} of ${TIMES} answered, a stranger's ${TIMES} got 403, ${cut} plaintext dials refused`;
+  return `server down: ${TIMES} of ${TIMES} requests succeeded, ${TIMES} from another user got 403, ${cut} plaintext connections rejected`;
 }
 
 /** Measures from the start of the agent's process to the first response through it. */
 async function restartFromDisk(context: CheckContext): Promise<string> {
   const { demo, log } = context;
-  log("an agent is started again without it");
+  log("restarting an agent without the server");
   const vip = (await agentSnapshot(web))?.services.find(({ name }) => name === "reviews")?.vip4;
-  if (vip === undefined) throw new Error("the agent on web knows no address of reviews");
+  if (vip === undefined) throw new Error("the agent on web has no address for reviews");
   const to = {
     ...outboundTarget(web, UID.productpage, IS_ROOTLESS ? REVIEWS : { ...REVIEWS, host: vip }),
     path: PATH,
@@ -99,13 +99,20 @@ async function restartFromDisk(context: CheckContext): Promise<string> {
   }
   const served = assertWithin(context, "an agent's start from disk", servedMs, RESTART_MS);
   const from = (await agentStatus(web))?.snapshotFrom;
-  assertThat(from === "disk", () => `the agent on web serves what came from ${from ?? "nowhere"}`);
-  return `an agent started again served from disk after ${served}`;
+  assertThat(
+    from === "disk",
+    () => `the agent on web loaded its configuration from ${from ?? "nowhere"}`,
+  );
+  return `a restarted agent served from disk after ${served}`;
 }
 
 /** Waits until all agents are connected, or all are disconnected. */
 export const untilConnected = (isConnected: boolean): Promise<void> =>
-  until(`every agent ${isConnected ? "connected" : "alone"}`, RECONNECTS_WITHIN_MS, async () => {
-    const all = await Promise.all(HOSTS.map(agentStatus));
-    return all.every((one) => one?.server.isConnected === isConnected);
-  });
+  until(
+    `all agents to ${isConnected ? "connect" : "disconnect"}`,
+    RECONNECTS_WITHIN_MS,
+    async () => {
+      const all = await Promise.all(HOSTS.map(agentStatus));
+      return all.every((one) => one?.server.isConnected === isConnected);
+    },
+  );

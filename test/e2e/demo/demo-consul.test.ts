@@ -40,5 +40,5 @@ story("step 12 of the demo's check holds on a real Consul, and leaves nothing be
 test.skipIf(missing.length > 0)("the demo explains how to get Consul when it is missing", () => {
   const { status, stderr } = run({ IRONMESH_CONSUL: "", PATH: "/nonexistent" }, "--part", "12");
   expect(status).toBe(1);
-  expect(stderr).toContain("A mesh on Consul needs a Consul, and there is none here: run");
+  expect(stderr).toContain("Cannot find the Consul executable: run");
 });

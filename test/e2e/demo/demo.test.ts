@@ -58,7 +58,7 @@ if (isFull)
       });
       console.log(stdout, stderr);
       expect(status).toBe(0);
-      expect(stdout).toMatch(/p50 \d+ ms, most \d+ ms of 20/);
+      expect(stdout).toMatch(/p50 \d+ ms, max \d+ ms of 20/);
     },
     610_000,
   );
