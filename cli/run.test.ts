@@ -38,7 +38,7 @@ test("a usage error exits with 2 and suggests the correct usage", async () => {
     [["token", "create"], "--host"],
     [["token", "create", "--host", "A_B"], "not a valid host name"],
     [["token", "create", "--host", "a", "--ttl", "soon"], "--ttl must be a duration"],
-    [["operator", "create", "a/b"], "no operator's name"],
+    [["operator", "create", "a/b"], "invalid operator name"],
     [["operator", "create", "ann", "--ttl", "500d"], "366d"],
     [["audit", "--limit", "0"], "from 1 to 1000"],
     [["login", "http://mesh:15010", "--ca-sha256", "0"], "https"],

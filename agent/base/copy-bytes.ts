@@ -21,5 +21,5 @@ export function copyBytes(
     return;
   }
   const copied = Buffer.prototype.copy.call(from, to, at, start, end);
-  assert(copied === end - start, "a copy lies within both arrays");
+  assert(copied === end - start, "the copied range must be within both arrays");
 }

@@ -47,7 +47,7 @@ export async function watch(cli: CommandContext, given: WatchOptions): Promise<O
   try {
     const containers = new Containers((address) => counters.watchContainer(address));
     await programs.containers((line) => containers.onLine(line));
-    terminal.err(`watching ${host} for ${given.for / 1_000} s; Ctrl-C ends it sooner`);
+    terminal.err(`watching ${host} for ${given.for / 1_000} s; Ctrl-C stops early`);
     const last = await observe(
       { host, forMs: given.for, agentUid: joined?.directory.uid || undefined },
       {

@@ -118,7 +118,7 @@ export function localAccess(stateDir: string): Context {
     if (code === "ENOENT")
       throw new CommandFailure(
         `there is no ${file}: no config server of this version runs with this state directory`,
-        "start it; if no operator has a valid token, it makes one at its start and writes it to operator-token there",
+        "start it; if no operator has a valid token, it creates one at startup and writes it to operator-token there",
       );
     if (!(error instanceof SyntaxError)) throw error;
   }

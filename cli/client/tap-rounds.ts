@@ -169,7 +169,7 @@ function reportOf(results: readonly HostCalls[], { kind }: TapRequest) {
   const response = results.find((one) => "calls" in one);
   if (response === undefined) {
     const [error] = results.flatMap((one) => ("error" in one && one.error) || []);
-    const reason = error ?? "its agent has no session with a server that answers here";
+    const reason = error ?? "its agent has no session with a reachable server";
     return { isCovered: false, problem: `not covered: ${reason}` };
   }
   if (kind === "logs" && !response.isLogged)

@@ -84,7 +84,7 @@ export class Chains {
     const splitter = subset === "" && this.#draft.entries.find("service-splitter", service);
     if (!splitter) return [this.#resolve(service, subset)];
     if (above.includes(service) || above.length > STEPS_MAX)
-      splitter.fail("Splits", "lead in a circle");
+      splitter.fail("Splits", "form a cycle");
     const splits = splitter.children("Splits");
     if (Math.abs(splits.reduce((sum, one) => sum + one.number("Weight"), 0) - 100) > 0.02)
       splitter.fail("Splits", "must have weights whose sum is 100");
@@ -144,7 +144,7 @@ export class Chains {
     if (resolver === undefined) return { service, subset, share: 1 };
     const redirect = resolver.entry.child("Redirect");
     const here = `${service} ${subset}`;
-    if (seen.includes(here) || seen.length > STEPS_MAX) redirect.fail("", "leads in a circle");
+    if (seen.includes(here) || seen.length > STEPS_MAX) redirect.fail("", "forms a cycle");
     const next = redirect.text("Service") || service;
     const part = redirect.text("ServiceSubset") || (next === service ? subset : "");
     if (!this.isLocal(redirect)) return REMOTE;

@@ -141,7 +141,7 @@ const L7_OUTSIDE: Advice = [
 ];
 const UNLISTED: Advice = [
   "opens",
-  "files do not tell which services `*` links, so these get no TLS and no restriction",
+  "files do not show which services `*` links, so these get no TLS and no restriction",
   "name the services, or import from the running Consul",
 ];
 const FILES: Advice = [

@@ -73,7 +73,7 @@ function whyUnusable(
   if (provider.rule === undefined) return "the jwt-provider cannot be imported";
   if (!isPlain(provider.issuer)) return "the jwt-provider needs an Issuer without `*`";
   if ([...used].some((other) => other !== provider && other.issuer === provider.issuer))
-    return "policies tell providers apart by their issuer, and another one has the same";
+    return "policies identify a provider by its issuer, and another provider has the same issuer";
   return claims.includes(undefined) ? "policies cannot compare a claim as Consul does" : undefined;
 }
 

@@ -325,7 +325,7 @@ test.each([
   [[intentions("db", allow("web-*"))], "has `*` inside a name"],
   ['{"Sources": [{"Name": "}"}],\n"Sources": []}', "stdin:2: a key is given twice"],
   [[intentions("db"), intentions("db")], "is also in stdin"],
-  [[loop("a", "b"), loop("b", "a")], "Redirect leads in a circle"],
+  [[loop("a", "b"), loop("b", "a")], "Redirect forms a cycle"],
 ])("bad input %j is reported, and nothing is written", async (input, message) => {
   const { exitCode, out, err } = await fromText(
     typeof input === "string" ? input : JSON.stringify(input),

@@ -251,7 +251,7 @@ function checkExclusions({
     const bitsMax = ipFamily(address) === 4 ? 32 : 128;
     const hasBits = /^[0-9]{1,3}$/.test(bits) && Number(bits) <= bitsMax;
     if (ipFamily(address) === 0 || more !== undefined || (block.includes("/") && !hasBits))
-      throw usage(`--exclude-cidr ${JSON.stringify(block)} is no address block such as 10.0.0.0/8`);
+      throw usage(`--exclude-cidr ${JSON.stringify(block)} is not a CIDR block such as 10.0.0.0/8`);
   }
 }
 

@@ -21,7 +21,7 @@ export function argsOfConfigFile(path: string): string[] {
       const [, name, value] = LINE.exec(line) ?? [];
       if (name === undefined)
         throw usage(
-          `${path}:${index + 1}: ${JSON.stringify(line.slice(0, 80))} is no option`,
+          `${path}:${index + 1}: ${JSON.stringify(line.slice(0, 80))} is not an option`,
           "write `name value`, as on the command line without the dashes, or `# a comment`",
         );
       // A template that fails to expand its line breaks would otherwise hide options inside a path or a name.

@@ -184,6 +184,6 @@ function parseLifetime(text: string): number {
   const { min, max } = LIFETIME_SECONDS;
   const seconds = Number(text);
   if (!/^[0-9]+$/.test(text) || seconds < min || seconds > max)
-    throw new InvalidArgumentError(`It takes whole seconds from ${min} to ${max}.`);
+    throw new InvalidArgumentError(`Expected whole seconds from ${min} to ${max}.`);
   return seconds;
 }

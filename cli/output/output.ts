@@ -9,7 +9,7 @@ export type Format = (typeof FORMATS)[number];
 export function parseFormat(text: string): Format {
   const found = FORMATS.find((format) => format === text);
   if (found === undefined)
-    throw usage(`${JSON.stringify(text)} is no output format; known are ${FORMATS.join(", ")}`);
+    throw usage(`${JSON.stringify(text)} is not an output format; known are ${FORMATS.join(", ")}`);
   return found;
 }
 

@@ -143,7 +143,7 @@ function addressesOf(
   known: DnsNameStatus | undefined,
 ): string[] {
   if (lookup === undefined) return [id];
-  if (known?.isUsed !== true) return [`${id} (not looked up: nobody here uses it)`];
+  if (known?.isUsed !== true) return [`${id} (not looked up: unused on this host)`];
   const { addresses, first, failure, ageSeconds, ttlSeconds, resolver, refused } = known;
   const used = lookup.takes === "all" ? addresses : first === undefined ? [] : [first];
   const freshness =
@@ -191,14 +191,16 @@ function authorizationRows(authorization: Authorization): string[][] {
   const rowsOf = (word: string, policies: Authorization["allow"]): string[][] =>
     policies.flatMap(({ policy, rules }) =>
       rules.length === 0
-        ? [[policy, `${word} nobody`]]
+        ? [[policy, `${word} no requests`]]
         : rules.map((rule) => [policy, `${word} ${ruleText(rule)}`]),
     );
   const isTried = ({ policy }: AuthorizationRules): boolean =>
     ![...deny, ...allow].some((one) => one.policy === policy);
   return [
-    ...extAuthz.flatMap(({ provider, policies }) => rowsOf(`ask ${provider.name}:`, policies)),
-    ...(deny.length + allow.length === 0 ? [["none", "everybody may do everything"]] : []),
+    ...extAuthz.flatMap(({ provider, policies }) =>
+      rowsOf(`ext_authz ${provider.name}:`, policies),
+    ),
+    ...(deny.length + allow.length === 0 ? [["none", "allow all requests"]] : []),
     ...rowsOf("deny", deny),
     ...rowsOf("allow", allow),
     ...rowsOf("log", audit),
@@ -231,7 +233,7 @@ function limitText(limit: RateLimit): string {
 
 function ruleText({ from, to, when }: AuthorizationRule): string {
   const parts = [
-    from.length === 0 ? "everybody" : `from ${from.map(fieldsText).join(" or ")}`,
+    from.length === 0 ? "any client" : `from ${from.map(fieldsText).join(" or ")}`,
     to.length === 0 ? "" : `to ${to.map(fieldsText).join(" or ")}`,
     when.length === 0 ? "" : `when ${when.map(fieldsText).join(" and ")}`,
   ];
@@ -287,7 +289,7 @@ function actionText({ action }: HttpRoute, snapshot: Snapshot): string {
     case "redirect":
       return `${action.status} to ${action.scheme ?? ""}${action.authority ?? ""}${action.uri ?? ""}`;
     case "direct":
-      return `answer ${action.status}`;
+      return `direct response ${action.status}`;
     case "forward":
       return [
         destinationsText(action.destinations, snapshot),

@@ -24,7 +24,7 @@ const SECONDS = { s: 1, m: 60, h: 3_600 } as const;
 function parseWindow(text: string): number {
   const [, digits, unit] = WINDOW.exec(text) ?? [];
   if (digits === undefined)
-    throw usage(`${JSON.stringify(text)} is no window; write 90s, 5m or 1h`);
+    throw usage(`${JSON.stringify(text)} is not a valid window; write 90s, 5m or 1h`);
   return Number(digits) * SECONDS[(unit ?? "s") as keyof typeof SECONDS];
 }
 

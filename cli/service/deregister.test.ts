@@ -66,7 +66,7 @@ test("leave removes the host from its server and reports that", async () => {
   expect(left.out.split("\n")).toEqual([
     "no agent runs here",
     "the redirect is cleared",
-    "the config server has forgotten vm-1",
+    "the config server has removed vm-1",
     `removed ${first}`,
   ]);
   expect(await members()).toEqual(["vm-2"]);
@@ -120,5 +120,5 @@ test("leave on a possible clone tries the next server, and names the command tha
   expect(kept.out).toEndWith("an operator runs: meshctl host remove vm-4");
   const once = spyOn(exchanges, "exchange").mockImplementationOnce(refuse);
   const left = await leave(stateDir).finally(() => once.mockRestore());
-  expect(left.out).toContain("the config server has forgotten vm-4");
+  expect(left.out).toContain("the config server has removed vm-4");
 });

@@ -212,6 +212,6 @@ test("a malformed reply ends the session and the pending query, and the host is 
   expect((await pending).body.error.hint).toContain("disconnected meanwhile");
   expect((await decision(idOf("vm1"))).body.error).toMatchObject({
     code: "host_disconnected",
-    hint: expect.stringContaining("on the host itself: `meshctl explain ID --agent`"),
+    hint: expect.stringContaining("run this on the host: `meshctl explain ID --agent`"),
   });
 });

@@ -177,5 +177,5 @@ const NO_SUCH_HOST: NotFound = {
 const hostDisconnected = (host: string): NotFound => ({
   code: "host_disconnected",
   message: `host ${host} made that decision, and its agent is not connected`,
-  hint: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl host describe ${host}\` shows its state`,
+  hint: `run this on the host: \`meshctl explain ID --agent\`; \`meshctl host describe ${host}\` shows its state`,
 });

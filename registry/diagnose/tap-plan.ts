@@ -158,5 +158,5 @@ const NEEDS_SERVICE: ExplainError = {
 const NO_AGENT: ExplainError = {
   code: "invalid_question",
   message: "no workload with an agent runs this service",
-  hint: "use --callers, which asks the agents of its callers",
+  hint: "use --callers, which taps the agents of its clients",
 };

@@ -29,7 +29,7 @@ export function shareRoutes(
     const { peer } = c.env;
     return peer.is === "verified" && peer.identity === serverIdentity(trustDomain)
       ? next()
-      : refuse(c, 403, "forbidden", "only a config server of this mesh may ask this");
+      : refuse(c, 403, "forbidden", "only a config server of this mesh may send this request");
   });
   for (const [name, handler] of Object.entries(topics))
     routes.post(`/servers/${name}`, bounded(BODY_BYTES_MAX), async (c) => {

@@ -79,7 +79,7 @@ const envelope = z.strictObject({
   server: z.string().regex(/^[0-9a-f]{16}$/),
   share: z.unknown().optional(),
 });
-const ITSELF = "its URL leads to this server";
+const ITSELF = "its URL points to this server";
 
 export class OtherServers {
   readonly #deps: OtherServersDeps;
@@ -235,7 +235,7 @@ export class OtherServers {
     if (response?.ok !== true) {
       if (response?.error.status === undefined) return err("it cannot be reached, or is busy");
       return err(
-        response.error.status === 404 ? "it runs an older version" : "it refused to answer",
+        response.error.status === 404 ? "it runs an older version" : "it rejected the request",
       );
     }
     const outer = envelope.safeParse(response.value);

@@ -143,7 +143,7 @@ const FLAGS: Readonly<Record<string, string>> = {
   UF: "the endpoint could not be reached",
   UO: "a connection pool limit",
   UC: "the upstream closed the connection early",
-  UPE: "the app's answer is not valid HTTP",
+  UPE: "the app's response is not valid HTTP",
   UT: "the route's timeout",
   SI: "the stream's idle timeout",
   DPE: "the client's request is not valid",
@@ -160,7 +160,7 @@ function describeResponse({ status, flags }: FailedResponse): string {
   const code = status === 0 ? "no answer" : String(status);
   if (flags === "-" || flags === "") {
     if (status === 403) return "403 (a policy, or the app)";
-    return `${code} (the app's own answer)`;
+    return `${code} (the app's own response)`;
   }
   const meaning = describeFlags(flags);
   return meaning === undefined ? `${code} ${flags}` : `${code} ${flags} (${meaning})`;

@@ -89,7 +89,7 @@ export function parseObservation(text: string): Result<Observation, string> {
   try {
     value = JSON.parse(text);
   } catch {
-    return err("is no JSON");
+    return err("is not valid JSON");
   }
   const parsed = observation.safeParse(value);
   if (parsed.success) return ok(parsed.data);

@@ -111,7 +111,7 @@ function tunnel(
     ALPNProtocols: [MESH_ALPN_HBONE],
     minVersion: "TLSv1.3",
     checkServerIdentity: (_, { subjectaltname = "" }) =>
-      uriIn(subjectaltname) === mesh.peer ? undefined : new Error("another identity answers"),
+      uriIn(subjectaltname) === mesh.peer ? undefined : new Error("the peer has another identity"),
   });
   probe.closeAtEnd(socket);
   socket.on("error", (error: NodeJS.ErrnoException) =>

@@ -63,7 +63,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "Audiences in Jwt are not allowed",
     {
       reason: "the end user's token is for another audience",
-      hint: "compare the token's `aud` with `spec.jwtRules[].audiences`, or let the client ask for the right audience",
+      hint: "compare the token's `aud` with `spec.jwtRules[].audiences`, or make the client request the right audience",
     },
   ],
   [
@@ -88,7 +88,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
-    "Jwt has more claims than fit into the headers that are asked for",
+    "Jwt has more claims than fit into the configured headers",
     {
       reason: "the claims of the end user's token are too large for the configured output headers",
       hint: "name fewer claims in `outputClaimToHeaders`, or leave out `outputPayloadToHeader`",

@@ -71,7 +71,7 @@ test("ext_authz and JWT denials come with a hint", () => {
     ["connection", "ext_authz_failed gate", "the agent's log"],
     ["connection", "ext_authz_denied gate", "the provider's operator"],
     ["authentication", "Jwt header [alg] is not supported", "EdDSA"],
-    ["authentication", "Jwt has more claims than fit into the headers that are asked for", "fewer"],
+    ["authentication", "Jwt has more claims than fit into the configured headers", "fewer"],
     ["authentication", "more than 8 tokens in one request", "jwtRules"],
   ] as const) {
     const result = explainDecision(

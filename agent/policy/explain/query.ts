@@ -152,7 +152,7 @@ function notHere(to: string, { workloads, service }: KnownTarget): ExplainError 
   return {
     code: "not_here",
     message: `the policies of ${JSON.stringify(to)} are not known here: it runs elsewhere${onHosts(hosts)}`,
-    hint: "ask the config server (without --admin), or the agent there",
+    hint: "query the config server (omit --admin), or the agent on that host",
   };
 }
 

@@ -138,7 +138,7 @@ function accept(
   const output = outputOf(token, rule);
   const outputBytes = fieldBytes(output);
   if (outputBytes.length > OUTPUT_BYTES_MAX)
-    return refused("Jwt has more claims than fit into the headers that are asked for", 431);
+    return refused("Jwt has more claims than fit into the configured headers", 431);
   return {
     is: "verified",
     claims: withSplitClaims(token, rule),

@@ -107,7 +107,7 @@ test("a gRPC response needs status 0 and exactly one complete, uncompressed mess
   };
   expect(grpc("\0\0\0\0\x02hi", "grpc-status: 0\r\n")).toBe("hi");
   expect(grpc("\0\0\0\0\x02hi", "grpc-status: 14\r\n")).toBe("answered gRPC status 14");
-  expect(grpc("\0\0\0\0\x02hi", "")).toBe("answered gRPC status not at all");
+  expect(grpc("\0\0\0\0\x02hi", "")).toBe("answered gRPC status (missing)");
   expect(grpc("\x01\0\0\0\x02hi", "grpc-status: 0\r\n")).toBe(
     "did not send exactly one gRPC message",
   );

@@ -53,7 +53,7 @@ export function messageIn({
   if (!isWhole) return err(CUT);
   if (head.status !== 200)
     return err(`answered ${head.status} (gRPC status ${grpcStatusOfHttp(head.status)})`);
-  if (grpcStatus !== "0") return err(`answered gRPC status ${grpcStatus ?? "not at all"}`);
+  if (grpcStatus !== "0") return err(`answered gRPC status ${grpcStatus ?? "(missing)"}`);
   const length = new DataView(content.buffer, content.byteOffset, content.length);
   const isOne =
     content.length >= PREFIX_BYTES &&

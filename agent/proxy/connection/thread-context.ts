@@ -186,7 +186,7 @@ export class ThreadContext {
    */
   admit(connection: OpenConnection, isSilent = true): void {
     const caller = this.#claim;
-    assert(caller !== undefined, "a connection begins that nobody counted");
+    assert(caller !== undefined, "a connection must be counted before it is admitted");
     this.#claim = undefined;
     this.open.add(connection, caller);
     if (isSilent) this.shares.markSilent(caller, connection);

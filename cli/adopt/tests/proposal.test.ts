@@ -150,7 +150,7 @@ test("a port that root opened is attributed to the user of the worker processes"
 
 test("an invalid observation file is rejected with the field path", () => {
   expect(parseObservation(JSON.stringify(DB)).ok).toBe(true);
-  expect(parseObservation("{")).toEqual({ ok: false, error: "is no JSON" });
+  expect(parseObservation("{")).toEqual({ ok: false, error: "is not valid JSON" });
   const wrong = parseObservation(JSON.stringify({ ...DB, listeners: [{ port: 0 }] }));
   expect(wrong).toMatchObject({ ok: false, error: expect.stringContaining("listeners.0.") });
   const hostile = parseObservation(JSON.stringify({ ...DB, host: "db; reboot" }));

@@ -89,7 +89,7 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
       error(
         "user",
         "the agent runs as root, so the redirect cannot distinguish its traffic from root's",
-        "run it as a user of its own (/usr/share/doc/ironmesh/docs/operations/installing.md)",
+        "run it as a dedicated user (/usr/share/doc/ironmesh/docs/operations/installing.md)",
       ),
     );
   if (snapshot === undefined)

@@ -68,7 +68,11 @@ function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
       ];
     case "not_tried":
       return [
-        warning("dry-run", `cannot test the redirect on this host: ${value.reason}`, "join tells"),
+        warning(
+          "dry-run",
+          `cannot test the redirect on this host: ${value.reason}`,
+          "`meshctl join` reports whether the redirect works",
+        ),
       ];
   }
 }

@@ -162,7 +162,7 @@ const ttlOption = (prose: string): Option =>
 
 const checked = (name: string): string => {
   if (isOperatorName(name)) return name;
-  throw usage("that is no operator's name", "use 1 to 64 letters, digits, `.`, `_`, `@` or `-`");
+  throw usage("invalid operator name", "use 1 to 64 letters, digits, `.`, `_`, `@` or `-`");
 };
 
 async function create(cli: CommandContext, name: string, options: CreateOptions): Promise<void> {
@@ -230,11 +230,13 @@ async function revoke(cli: CommandContext, name: string, options: TargetOptions)
   const { uninvited, made, left } = response;
   terminal.out(`${name} is no longer an operator`);
   if (uninvited.length > 0)
-    terminal.err(`unused join tokens that ${name} made ended too, for ${uninvited.join(", ")}`);
+    terminal.err(
+      `also revoked the unused join tokens that ${name} created for ${uninvited.join(", ")}`,
+    );
   warnOfRevokedGroupTokens(terminal, response);
   if (made.length > 0)
     terminal.err(
-      `if the token had leaked: ${name} made the operators ${made.join(", ")}, who are still valid; \`meshctl audit\` shows what else`,
+      `${name} created the operators ${made.join(", ")}, which are still valid; if the token leaked, review \`meshctl audit\``,
     );
   if (left === 0)
     terminal.err(

@@ -25,7 +25,7 @@ export const addServerInstall: AddCommand = (server, { programs, terminal }) => 
       if (stateDir !== SERVER_STATE_DIR)
         throw usage(
           `the service keeps its state in ${SERVER_STATE_DIR}`,
-          `move what is in ${stateDir} there, then leave --state-dir out`,
+          `move the contents of ${stateDir} there, then omit --state-dir`,
         );
       if (isNewEpoch === true)
         throw usage(

@@ -156,7 +156,7 @@ function forGroup(
     throw usage(`${JSON.stringify(name)} is not a valid group name`, "use a-z, 0-9 and -");
   if (!isNamePattern(names))
     throw usage(
-      `${JSON.stringify(names)} is no name pattern`,
+      `${JSON.stringify(names)} is not a valid name pattern`,
       "write fixed text with one *, such as 'web-*'",
     );
   if (maxHosts === undefined || ttl === undefined)

@@ -60,7 +60,7 @@ async function leave(
  */
 async function deregister(terminal: Terminal, stateDir: string): Promise<void> {
   const result = await deregisterHost(stateDir);
-  if (result.is === "deregistered") terminal.out(`the config server has forgotten ${result.host}`);
+  if (result.is === "deregistered") terminal.out(`the config server has removed ${result.host}`);
   if (result.is === "copy")
     terminal.out(`this machine was a copy, and its original stays in the mesh (${result.why})`);
   if (result.is === "session_elsewhere")

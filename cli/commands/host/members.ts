@@ -71,5 +71,5 @@ function membersTable({ observer, members }: MembersResponse, nowMs: number): Ta
 function trafficOf(member: MemberReport): string {
   const clockAheadMs = wrongClockOf(member);
   if (clockAheadMs !== undefined) return `NO: ${clockSkewText(clockAheadMs)}`;
-  return member.isDown ? "NO" : member.status === "unknown" ? "yes, never heard" : "yes";
+  return member.isDown ? "NO" : member.status === "unknown" ? "yes, no gossip received" : "yes";
 }

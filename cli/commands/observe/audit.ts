@@ -61,7 +61,7 @@ function parseSince(text: string, nowMs: number): number {
 function parseLimit(text: string): number {
   const limit = Number(text);
   if (/^\d+$/.test(text) && limit >= 1 && limit <= LIMIT_MAX) return limit;
-  throw new InvalidArgumentError(`It takes a whole number from 1 to ${LIMIT_MAX}.`);
+  throw new InvalidArgumentError(`Expected a whole number from 1 to ${LIMIT_MAX}.`);
 }
 
 async function audit(cli: CommandContext, options: AuditOptions): Promise<void> {

@@ -179,7 +179,7 @@ function queryOf(options: ExplainOptions): ExplainQuery {
 function parsePort(text: string): number {
   const port = Number(text);
   if (!/^[0-9]{1,5}$/.test(text) || port < 1 || port > 65_535)
-    throw usage(`${JSON.stringify(text)} is no port; write a number from 1 to 65535`);
+    throw usage(`${JSON.stringify(text)} is not a valid port; write a number from 1 to 65535`);
   return port;
 }
 

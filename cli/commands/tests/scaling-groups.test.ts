@@ -70,7 +70,7 @@ afterAll(async () => {
 test.each([
   ["token create --group web --ttl 1d", "needs --max-hosts and --ttl"],
   ["token create --group web --max-hosts 2", "needs --max-hosts and --ttl"],
-  ["token create --group web --names * --max-hosts 2 --ttl 1d", "no name pattern"],
+  ["token create --group web --names * --max-hosts 2 --ttl 1d", "not a valid name pattern"],
   ["token create --group web --max-hosts 2 --ttl 400d", "ttlMs"],
   ["token create --host vm1 --max-hosts 2", "cannot be used with"],
   ["token create --host vm1 --label role", "NAME=VALUE"],

@@ -108,7 +108,7 @@ test("top prints the requested number of rounds, and redraws only on a terminal"
 test("an invalid window or interval is rejected", async () => {
   expect(await meshctl("edges", "-w", "5 minutes")).toMatchObject({
     exitCode: 2,
-    err: expect.stringContaining("is no window"),
+    err: expect.stringContaining("is not a valid window"),
   });
   expect(await meshctl("edges", "-w", "2h")).toMatchObject({
     exitCode: 1,

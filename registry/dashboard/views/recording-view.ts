@@ -88,7 +88,7 @@ function responseOrigin(
   reporter: string,
 ): string | undefined {
   if (details !== "via_upstream") return details;
-  return reporter === "source" ? "the called end's answer" : "the app's own answer";
+  return reporter === "source" ? "the destination's response" : "the app's own response";
 }
 
 /** The namespace of the reporting side. `*`: a process of no workload. */

@@ -126,7 +126,7 @@ function evaluate(c: Context, { hub, mesh }: ExplainDeps, query: ExplainQuery): 
   if (latest === undefined)
     return err(
       refuse(c, 503, "no_version", "the server has not published a configuration yet", {
-        hint: "ask again",
+        hint: "try again",
       }),
     );
   const result = explainQuery(meshDirectory(latest, mesh.settings), query);

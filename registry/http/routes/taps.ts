@@ -135,7 +135,7 @@ function permittedPlan(
   if (latest === undefined)
     return err(
       refuse(c, 503, "no_version", "the server has not published a configuration yet", {
-        hint: "ask again",
+        hint: "try again",
       }),
     );
   const plan = planTap(request, meshDirectory(latest, mesh.settings), latest.facts);

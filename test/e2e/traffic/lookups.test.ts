@@ -104,7 +104,7 @@ if (can)
       expect(await lineOf("api")).toMatch(
         /10\.79\.1\.3:7101 \(api\.lookup\.test:7101: \d+s old, for 5m, from 10\.79\.1\.3\)/,
       );
-      expect(await lineOf("unused")).toContain("not looked up: nobody here uses it");
+      expect(await lineOf("unused")).toContain("not looked up: unused on this host");
       expect(await mesh.accessOf("a", "/3")).toMatchObject({
         response_code: 200,
         response_flags: "-",

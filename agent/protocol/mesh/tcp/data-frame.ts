@@ -157,7 +157,7 @@ export class OpaqueFrameWriter {
    * and write nothing afterwards.
    */
   writeEnd(stream: Stream, stage: () => Uint8Array): boolean {
-    assert(this.#left === 0, "an opaque stream is ended in the middle of what its owner offered");
+    assert(this.#left === 0, "an opaque stream must not end in the middle of a data frame");
     if (!this.#isEnding) this.#begin(0);
     this.#isEnding = true;
     if (this.#headerLeft > 0) this.#writeStaged(stream, NOTHING, 0, 0, stage());

@@ -66,7 +66,7 @@ export const certificateTable = (
       textOf: (one) => `${one.kind} ${one.name} ${one.host ?? ""} ${STATES[one.state][0]}`,
     }),
     healthOf: ({ state }) => STATES[state][1],
-    empty: "This server knows no such certificate.",
+    empty: "This server has no matching certificate.",
   });
 
 export const CERTIFICATES: ViewKind = {

@@ -37,7 +37,7 @@ export const POLICIES: ViewKind = {
   path: "policies",
   title: "Policies",
   about:
-    "Policies and routes, with the parts of the mesh that they match. Explain tells which one decides a call.",
+    "Policies and routes, with the parts of the mesh that they match. Explain shows which one decides a call.",
   open: (closed) => listOrDetail("resource", policyList(), resourceDetail(), closed),
   find: async () =>
     (await knownNames()).resources.map((one) => ({
