@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # An internal site also exists on the internet. Inside the network dnsmasq gives its name an internal IPv4 address: by a line of a hosts file, `host-record` or
 # `address=/shop.example/10.0.0.5`. The network has no internal IPv6.
-#   guess  the name is dnsmasq's own now: who asks for its IPv6 address hears that there is none
-#   seen   dnsmasq sends that question on, and answers with the public IPv6 address, whichever of the three gave the IPv4 address
+#   guess  dnsmasq now owns the name, so an AAAA query gets an empty answer
+#   seen   dnsmasq forwards that query, and answers with the public IPv6 address, whichever of the three gave the IPv4 address
 # Most programs ask for both and prefer IPv6. So clients with IPv6 at home or in the office reach the public site, and a test by `ping -4` or `dig` looks fine.
-# `local=/shop.example/` beside it ends this.
+# `local=/shop.example/` in addition prevents this.
 # Version: dnsmasq 2.90 of Debian bookworm. Needs Debian (apt-get, dpkg) and python3. Fails if the behaviour changes.
 set -euo pipefail
 work=$(mktemp -d); pids=(); trap 'kill "${pids[@]}" 2>/dev/null || true; rm -rf "$work"' EXIT

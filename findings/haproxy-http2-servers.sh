@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# A client asks HAProxy over HTTP/1.1, and HAProxy asks a server of its own over cleartext HTTP/2 (`server ... proto h2`).
+# A client sends a request to HAProxy over HTTP/1.1, and HAProxy forwards it to a backend over cleartext HTTP/2 (`server ... proto h2`).
 #   guess  :scheme http, :authority shop.example
 #   seen   :scheme https, no :authority at all, and a `host` field
 # From a client that speaks HTTP/2 itself the same server gets :scheme http and :authority. So an HTTP/2 server, a gRPC router for instance, that chooses its
-# site by :authority, or compares :scheme with its connection, behaves differently by what the browser spoke.
+# site by :authority, or compares :scheme with its connection, behaves differently depending on the browser's HTTP version.
 # Versions: HAProxy 2.6.12 of Debian bookworm, Python's h2 4.1.0. Needs Debian (apt-get, dpkg, python3-venv) and curl with HTTP/2. Fails if the behaviour changes.
 set -euo pipefail
 work=$(mktemp -d); pids=(); trap 'kill "${pids[@]}" 2>/dev/null || true; rm -rf "$work"' EXIT

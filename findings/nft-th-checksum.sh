@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # nft can write a new port into a packet: `tcp dport set 8080`, or `th dport set 8080` for every transport protocol. `th` is what one rule for TCP and UDP needs.
 #   guess  both do the same, and the checksum follows
-#   seen   nft tells the kernel to mend the checksum for `tcp` and `udp`, and to leave it alone for `th`
+#   seen   nft tells the kernel to update the checksum for `tcp` and `udp`, and to leave it alone for `th`
 # Such a rule is accepted, and works on loopback and between virtual machines, where checksums are filled in later or not looked at. Packets that came with a
 # checksum of their own are dropped by their receiver, without any counter of the firewall.
 # Version: nftables 1.0.6 of Debian bookworm. Needs Debian (apt-get, dpkg) and unprivileged user namespaces, or root. Fails if the behaviour changes.
@@ -23,7 +23,7 @@ version=$($nft --version)
 
 for rule in "tcp dport set 8080" "udp dport set 8080" "meta l4proto tcp th dport set 8080" "meta l4proto udp th dport set 8080"; do
   printf 'table inet t {\n chain c {\n  type filter hook input priority 0\n  %s\n }\n}\n' "$rule" >rules
-  # What nft sends is what counts: a namespace without root may not apply it.
+  # Checks the rule that nft sends to the kernel, because a namespace without root may not apply it.
   written=$({ unshare -rn "$nft" --debug=netlink -f rules 2>&1 || true; } | grep -o 'csum_type [0-9]* csum_off [0-9]*')
   echo "$rule: $written"
 done | tee seen

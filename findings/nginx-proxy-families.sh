@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Two load balancers in a row pass the client's address on in the PROXY protocol: nginx takes it from the first (`listen ... proxy_protocol`, `set_real_ip_from`)
-# and tells it to the next (`proxy_protocol on`). The machines themselves talk IPv4. Some clients have IPv6.
+# and sends it to the next (`proxy_protocol on`). The machines themselves talk IPv4. Some clients have IPv6.
 #   guess  the next hop learns the address of every client
 #   seen   nginx writes the client's IPv6 address and its own IPv4 address into one header. The protocol forbids that, and HAProxy drops the connection
 # So clients with IPv4 are served, and those with IPv6 get an empty answer. nginx only logs that the next hop reset a connection.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A host gets a rule that redirects a port (`redirect to :8081`) while a client's first packet to that port was just lost: a busy server, a firewall that was reloaded. The client
-# repeats the packet a second later. There is no connection yet, and the rule stands by then.
+# repeats the packet a second later. There is no connection yet, and the rule is in place by then.
 #   guess  the repetition is redirected, as every new connection is
 #   seen   that depends on whether any rule of the host looks at conntrack's state. With one, the repetition goes to the old port, and so do all that follow it
 # The lost packet made an entry in conntrack. The kernel translates only packets whose entry is new, and every repetition keeps the old one alive for two minutes more. Without a

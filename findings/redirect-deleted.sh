@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # A host redirects a port (`redirect to :8081`). The rule is deleted (`nft delete table`) while clients keep their connections open.
-#   guess  these connections go on: the kernel decides once for each, and conntrack remembers it
+#   guess  these connections continue: the kernel decides once for each, and conntrack remembers it
 #   seen   all of them are reset, unless some other table of the host has a nat chain, whatever that chain does
 # Conntrack does remember. But ports are rewritten by hooks that exist only while the host has a nat chain. Without them the client's packets reach the old
-# port, where the connection is unknown. So it goes well on a host with Docker, and cuts every client on one without.
+# port, where the connection is unknown. So connections survive on a host with Docker, and are all reset on one without.
 # Version: nftables 1.0.6 of Debian bookworm. Needs Debian (apt-get, dpkg), iproute2, python3, a kernel with nat, and unprivileged user namespaces, or root.
 # Fails if the behaviour changes.
 set -euo pipefail

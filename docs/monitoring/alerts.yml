@@ -1,7 +1,7 @@
 # Alert rules for Ironmesh. `promtool test rules alerts.test.yml` tests them. The job names are those of prometheus.yml.
 groups:
   - name: ironmesh-traffic
-    # These read the callers' agents, which also count the calls that never arrive.
+    # These read the clients' agents, which also count the requests that never arrive.
     rules:
       - record: destination_service:istio_requests:rate5m
         expr: sum by (destination_service) (rate(istio_requests_total{reporter="source"}[5m]))
@@ -19,8 +19,8 @@ groups:
       - record: destination_service:istio_tcp_connections_closed:inbound_rate5m
         expr: sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="destination", connection_security_policy!="none"}[5m]))
       - alert: IronmeshConnectionsFailing
-        # The second half reads the called agents. When they deny a connection or cannot reach the app, the caller counts a normal close.
-        # It omits plaintext callers, so that a port scanner cannot raise the alert.
+        # The second half reads the destination agents. When they deny a connection or cannot reach the app, the client counts a normal close.
+        # It omits plaintext clients, so that a port scanner cannot raise the alert.
         expr: |
           sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source", response_flags!~"-|DC"}[5m]))
           / sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source"}[5m])) > 0.05

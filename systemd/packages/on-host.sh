@@ -1,4 +1,4 @@
-# What the .deb and the .rpm do on a host: each of their scripts is this file and one call.
+# The maintainer scripts of the .deb and the .rpm. Each script is this file plus one function call.
 set -e
 units="ironmesh-join.service ironmesh-agent.service ironmesh-redirect.service ironmesh-containers.socket ironmesh-server.service"
 state=/var/lib/ironmesh
@@ -13,7 +13,7 @@ tell() { echo "ironmesh: $*" >&2; }
 is_active() { systemctl --quiet is-active "$1"; }
 is_enabled() { systemctl --quiet is-enabled "$1" 2>/dev/null; }
 
-# False in a chroot and while an image is built. The redirect of the host that builds must stay as it is.
+# False in a chroot and during an image build, where the build host's redirect must not change.
 is_booted() { [ -d /run/systemd/system ] && ! systemd-detect-virt --quiet --chroot; }
 
 # Debian lets an admin forbid packages to start and restart services.
@@ -92,13 +92,13 @@ prune_builds() {
   done
 }
 
-# `meshctl join` and `meshctl server install` of an executable without a package put copies where they shadow the package's files.
+# Without a package, `meshctl join` and `meshctl server install` install copies that shadow the package's files.
 take_over_copies() {
   grep -qs '^ExecStart=/usr/local/bin/meshctl ' /etc/systemd/system/ironmesh-agent.service \
     /etc/systemd/system/ironmesh-join.service /etc/systemd/system/ironmesh-server.service || return 0
   enabled=
   for unit in $units; do ! is_enabled "$unit" || enabled="$enabled $unit"; done
-  # A running agent starts its successor by the path that it was started from itself.
+  # A running agent starts its successor from the path that it was started from.
   ln -sfn /usr/bin/meshctl /usr/local/bin/meshctl.new
   mv -fT /usr/local/bin/meshctl.new /usr/local/bin/meshctl
   for file in /usr/lib/systemd/system/ironmesh-* /usr/lib/sysusers.d/ironmesh-* /usr/lib/tmpfiles.d/ironmesh-*; do
@@ -111,17 +111,17 @@ take_over_copies() {
 renew_agent() {
   is_active ironmesh-agent.service || unpin
   if is_active ironmesh-agent.service; then
-    # Only a start of the agent's unit pulls this one in, and an upgrade in place is no start.
+    # Only a start of the agent's unit pulls this one in, and an upgrade in place does not start that unit.
     ! may_start ironmesh-undo.path || systemctl start ironmesh-undo.path || :
     if [ -e "$hold" ]; then
       tell "$hold exists, so the agent keeps its build. To start $build: meshctl upgrade, or meshctl upgrade --canary for the fleet"
     elif ! may_start ironmesh-agent.service; then
       unpin
-      tell "policy-rc.d forbids to restart services, so the old agent goes on. To upgrade it: meshctl upgrade"
+      tell "policy-rc.d forbids restarting services, so the old agent keeps running. To upgrade it: meshctl upgrade"
     elif ! /usr/bin/meshctl upgrade; then
-      tell "the agent is not upgraded. The old one goes on and serves. \`journalctl -u ironmesh-agent\` says why; then: meshctl upgrade"
+      tell "the agent upgrade failed. The old agent keeps serving. See \`journalctl -u ironmesh-agent\`, then run: meshctl upgrade"
     fi
-  # The package was removed and is back. An agent that an admin has stopped still has its redirect, and stays stopped.
+  # The package was reinstalled after a removal. An agent that an admin has stopped still has its redirect, and stays stopped.
   elif [ -e "$state/agent/host.json" ] && is_enabled ironmesh-agent.service && ! is_active ironmesh-redirect.service; then
     try_start ironmesh-agent.service ironmesh-containers.socket
   fi
@@ -136,7 +136,7 @@ renew_server() {
 
 try_start() {
   if ! may_start "$1"; then
-    tell "policy-rc.d forbids to start services. To start it: systemctl restart $*"
+    tell "policy-rc.d forbids starting services. To start it: systemctl restart $*"
   elif ! systemctl restart "$@"; then
     tell "$1 does not start: \`journalctl -u $1\` says why"
   fi
@@ -148,15 +148,15 @@ before_removal() {
   is_booted || { remove_builds; return 0; }
   active=
   for unit in $units ironmesh-join.timer ironmesh-undo.path; do ! is_active "$unit" || active="$active $unit"; done
-  # First of all: a running agent would put its redirect back.
+  # This comes first, because a running agent would restore its redirect.
   systemctl stop $units
   systemctl stop ironmesh-undo.path ironmesh-undo.service 2>/dev/null || :
-  # The pinned build steps in if the installed one is broken.
+  # Falls back to the pinned build if the installed one is broken.
   if /usr/bin/meshctl redirect remove >/dev/null || "$libexec/meshctl" redirect remove >/dev/null; then
     remove_builds
     return 0
   fi
-  tell "the redirect is still there, so the package stays. Mend what is said above, then remove it again"
+  tell "cannot remove the redirect, so the package stays installed. Fix the error above, then remove the package again"
   # A redirect without its agent refuses all declared traffic, and rpm runs no script after this failure.
   [ -z "$active" ] || systemctl start $active || :
   exit 1
@@ -167,7 +167,7 @@ after_removal() {
   [ "$(readlink /usr/local/bin/meshctl)" != /usr/bin/meshctl ] || rm -f /usr/local/bin/meshctl
   for file in $settings; do [ ! -e "$file" ] || mv -f "$file" "$file.removed"; done
   [ ! -e "$state/agent/host.json" ] ||
-    tell "keys and options stay: a host that had not left the mesh is back with the package. \`meshctl host remove HOST\` elsewhere frees its name"
+    tell "keys and options stay: reinstalling the package restores a host that has not left the mesh. To free its name, run \`meshctl host remove HOST\` on another machine"
   is_booted || return 0
   systemctl daemon-reload
   systemctl reset-failed $units 2>/dev/null || :

@@ -178,7 +178,7 @@ test.skipIf(!isHere)("the old agent keeps serving if the new executable fails", 
   );
   const pid = await pidOf(a);
   await losesNothing(async () => {
-    expect(await install(a, broken)).toContain("The old one goes on and serves.");
+    expect(await install(a, broken)).toContain("The old agent keeps serving.");
   });
   expect(await statusOf(a)).toBe("installed");
   expect(await pidOf(a)).toBe(pid);

@@ -174,7 +174,7 @@ def main():
     if not module.check_mode:
         # Record new resources first, so that a later run can prune them even if this run is interrupted.
         resources.write_record({**record, name: sorted(previous | set(wanted))})
-        # Apply before deleting, so that a renamed policy is always in force.
+        # Apply before deleting, so that a renamed policy is always enforced.
         wanted, warnings = resources.apply("--wait")
         resources.delete(stale)
         record[name] = sorted(wanted)

@@ -1,5 +1,6 @@
-/* Gives one process another wall clock: WRONG_CLOCK names a file whose first eight bytes are the seconds that are added, read at each look,
-   so that a test sets the clock of a running program. For LD_PRELOAD; test/e2e/lifecycle/clocks.test.ts compiles it. */
+/* Shifts the wall clock of one process, through LD_PRELOAD. WRONG_CLOCK names a file whose first
+   eight bytes are the offset in seconds. Each clock call reads it, so a test can set the clock of a
+   running program. test/e2e/lifecycle/clocks.test.ts compiles this file. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>

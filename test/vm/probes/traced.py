@@ -1,5 +1,5 @@
-"""An app traced by OpenTelemetry with its defaults, on port 7210. Port 4318 shows what its exporter got: a line `TRACE PARENT` for each span whose
-URL ends with the path asked for."""
+"""An app traced by OpenTelemetry with its defaults, on port 7210. Port 4318 lists the exported spans: a line `TRACE PARENT` for each span whose
+URL ends with the requested path."""
 
 import threading
 from socket import AF_INET6
