@@ -62,9 +62,9 @@ const CHANGES = {
   "ufw is enabled": "ufw --force enable",
   "ufw reloads": "ufw reload",
   "ufw is disabled": "ufw disable",
-  "the nftables service starts, whose file begins with a flush": "systemctl start nftables",
+  "the nftables service starts and flushes the ruleset": "systemctl start nftables",
   "systemd-networkd takes over the interface": `systemctl start systemd-networkd; ${UNTIL_CONFIGURED}`,
-  "networkctl reconfigures it": "networkctl reload; networkctl reconfigure eth0",
+  "networkctl reconfigures the interface": "networkctl reload; networkctl reconfigure eth0",
 } as const;
 
 let hosts: Hosts;

@@ -25,7 +25,7 @@ const run = (env: Record<string, string>, ...more: readonly string[]) =>
 
 // Full tier only. The fast tier covers a real Consul in the tests of registry/.
 const story = isFull ? test.skipIf(missing.length > 0) : () => {};
-story("step 12 of the demo's check holds on a real Consul, and leaves nothing behind", () => {
+story("step 12 of the demo's check passes on a real Consul, and leaves nothing behind", () => {
   const { status, stdout, stderr } = run(
     { IRONMESH_CONSUL: consulExecutable() },
     ...["--part", "12", "--consul-away", OUTAGE_SECONDS],

@@ -24,7 +24,7 @@ if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm
 if (missing.length > 0) console.error(`SKIPPED: ${missing.join(" ")}`);
 
 test.skipIf(missing.length > 0).each(PARTS.map((steps) => [steps.join(), steps] as const))(
-  "the demo's check holds in steps %s within 3 minutes, and leaves nothing behind",
+  "the demo's check passes steps %s within 3 minutes, and leaves nothing behind",
   (_, steps) => {
     const startedMs = performance.now();
     const { status, stdout, stderr } = spawnSync(

@@ -274,7 +274,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     }
   });
 
-  fullTierTest("answers each of 20,000 requests of h2load, in HTTP/2", async () => {
+  fullTierTest("responds to all 20,000 HTTP/2 requests from h2load", async () => {
     const { env } = await PeerPrograms.unpack(mesh.hosts);
     const size = ["-n", "20000", "-c", "8", "-m", "50", "--connect-to", ADDRESS.a];
     const target = ["https://shop.example.com/status/201"];

@@ -96,8 +96,8 @@ async function sendRequests(count: number, pause = 0): Promise<Reply[]> {
     });
 }
 
-describe("a host of another network", () => {
-  fullTierTest("is reached by a gateway alone, with its policies", async () => {
+describe("a host in another network", () => {
+  fullTierTest("is reachable only through a gateway, and its policies apply", async () => {
     const replies = await sendRequests(30);
     expect(replies.map(({ status }) => status)).toEqual(replies.map(() => "200"));
     expect(new Set(replies.map(({ by }) => by))).toEqual(new Set(["b1", "b2"]));
@@ -124,14 +124,14 @@ describe("a host of another network", () => {
     );
   });
 
-  fullTierTest("has its connections carried, too", async () => {
+  fullTierTest("also receives TCP connections through a gateway", async () => {
     const program = `const s = require("node:net").connect(9000, "web", () => s.end("said"));
       let all = ""; s.on("data", (d) => { all += d; }); s.on("close", () => console.log(all));`;
     const { stdout } = await sites.run("a", ["node", "-e", program], { uid: UID.client });
     expect(stdout).toMatch(/^b[12] said\n$/);
   });
 
-  fullTierTest("is all that a forged server name can reach", async () => {
+  fullTierTest("is the only target that a forged server name can reach", async () => {
     const target = { service: "web", workload: "app", namespace: "default", port: BACKEND.http };
     const hello = async (name: string): Promise<string> => {
       const way = ["-connect", `${PUBLIC.g1}:15443`, "-servername", name, "-alpn", "h2"];
@@ -157,7 +157,7 @@ describe("a host of another network", () => {
       ]);
   });
 
-  fullTierTest("is reached by another gateway when one dies", async () => {
+  fullTierTest("is reached through another gateway when one gateway fails", async () => {
     const pending = sendRequests(60, 0.1);
     await sites.cable("g1", "out");
     const replies = await pending;
@@ -166,35 +166,38 @@ describe("a host of another network", () => {
     await sites.cable("g1", "in");
   });
 
-  fullTierTest("gets no more calls when it dies, and what was open ends", async () => {
-    const program = `const left = new Set();
+  fullTierTest(
+    "gets no more requests after it fails, and its open connections are closed",
+    async () => {
+      const program = `const left = new Set();
       for (let i = 0; i < 8; i++) {
         const s = require("node:net").connect(9000, "web"); left.add(s); s.on("error", () => {});
         s.once("data", (d) => { s.by = String(d).trim(); });
         s.on("close", () => { left.delete(s); console.log(s.by, "closed"); });
       }
       setTimeout(() => { for (const s of left) console.log(s.by, "open"); process.exit(); }, 9000);`;
-    const held = sites.run("a", ["node", "-e", program], { uid: UID.client });
-    await new Promise((resolve) => setTimeout(resolve, 1_500));
-    const pending = sendRequests(100, 0.1);
-    await sites.cable("b1", "out");
-    const replies = await pending;
-    expect(replies.filter(({ status }) => status !== "200")).toHaveLength(0);
-    expect(Math.max(...replies.map(({ seconds }) => seconds))).toBeLessThan(4);
-    expect(replies.filter(({ seconds }) => seconds > 0.3).length).toBeLessThan(10);
-    const ends = new Set((await held).stdout.trim().split("\n"));
-    expect([...ends].sort()).toEqual(["b1 closed", "b2 open"]);
-    await sites.cable("b1", "in");
-    await eventually(
-      "b1 answers again",
-      async () => (await sendRequests(5)).some(({ by }) => by === "b1"),
-      30_000,
-    );
-  });
+      const held = sites.run("a", ["node", "-e", program], { uid: UID.client });
+      await new Promise((resolve) => setTimeout(resolve, 1_500));
+      const pending = sendRequests(100, 0.1);
+      await sites.cable("b1", "out");
+      const replies = await pending;
+      expect(replies.filter(({ status }) => status !== "200")).toHaveLength(0);
+      expect(Math.max(...replies.map(({ seconds }) => seconds))).toBeLessThan(4);
+      expect(replies.filter(({ seconds }) => seconds > 0.3).length).toBeLessThan(10);
+      const ends = new Set((await held).stdout.trim().split("\n"));
+      expect([...ends].sort()).toEqual(["b1 closed", "b2 open"]);
+      await sites.cable("b1", "in");
+      await eventually(
+        "b1 answers again",
+        async () => (await sendRequests(5)).some(({ by }) => by === "b1"),
+        30_000,
+      );
+    },
+  );
 });
 
 fullTierTest(
-  "connections between networks move to the new processes of caller, gateways and app",
+  "cross-network connections survive upgrades of the client's agent, the gateways and the app's agent",
   async () => {
     const stop = `${sites.directory}/stop`;
     const program = `const fs = require("node:fs");

@@ -31,7 +31,7 @@ const CHANGES: Readonly<Record<string, string>> = {
       ip link add c$i type veth peer name d$i; ip link set c$i up; ip link del c$i
       iptables -t nat -F C$i; iptables -t nat -X C$i
     done`,
-  "wg-quick up, for a tunnel that takes all traffic": `
+  "wg-quick up, for a tunnel that routes all traffic": `
     ip link add tunnel type dummy; ip link set tunnel up
     for f in -4 -6; do
       ip $f route add default dev tunnel table 51820

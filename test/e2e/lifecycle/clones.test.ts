@@ -53,7 +53,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
   });
 
   fullTierTest(
-    "does not get the place of an original that is killed and started again, nor after a restart of the server",
+    "does not replace the original after a restart of the original or of the server",
     async () => {
       const { version } = await status();
       await mesh.kill("b");
@@ -64,7 +64,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
       await mesh.kill("server");
       mesh.startServer();
       await eventually(
-        "both have called",
+        "both have contacted the server",
         async () => {
           const host = await hostB().catch(() => undefined);
           return host?.isConnected === true && host.copies !== undefined;

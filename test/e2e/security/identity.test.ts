@@ -30,8 +30,8 @@ afterAll(() => mesh?.down());
 
 describe.skipIf(!can)("a server-first protocol", () => {
   for (const [what, port, atMostMs] of [
-    ["on a declared TCP port loses no byte and waits for nothing", 9010, 700],
-    ["on an undeclared port loses no byte and waits for the deadline once", 9011, 1_900],
+    ["on a declared TCP port loses no byte and is not delayed", 9010, 700],
+    ["on an undeclared port loses no byte and waits once for the detection timeout", 9011, 1_900],
   ] as const) {
     test(what, async () => {
       const { vip4, vip6 } = raw;

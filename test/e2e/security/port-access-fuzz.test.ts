@@ -77,7 +77,7 @@ const events: Readonly<Record<string, () => Promise<unknown>>> = {
     await lab.mesh.kill("b");
     lab.mesh.startAgent("b");
   },
-  "the agent is killed and stays away for a while": async () => {
+  "the agent is killed and stays down for a while": async () => {
     await lab.mesh.kill("b");
     await new Promise((resolve) => setTimeout(resolve, 1_500));
     lab.mesh.startAgent("b");
@@ -94,7 +94,7 @@ const events: Readonly<Record<string, () => Promise<unknown>>> = {
     );
     await untilGuardedBy("inet ironmesh_guard");
   },
-  "the callers' host is flushed too": () =>
+  "the ruleset of the clients' host is flushed": () =>
     lab.mesh.hosts.run("a", ["nft", "flush", "ruleset"], { uid: 0 }),
 };
 

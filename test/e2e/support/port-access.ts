@@ -28,7 +28,7 @@ const CALLERS = {
   stranger: "a host that never joined, in plaintext",
   container: "a container on the app's host",
   neighbour: "another user of the app's host",
-  guest: "a user of a joined host who is no workload",
+  guest: "a user without a workload on a joined host",
   client: "the one workload that a policy allows",
 } as const;
 export type Caller = keyof typeof CALLERS;

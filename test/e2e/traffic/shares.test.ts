@@ -205,7 +205,7 @@ async function expectNoLockout(
 const fullTierTest: typeof test | (() => void) = isFull ? test : () => {};
 
 describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`, () => {
-  fullTierTest("of a program of no workload keep no workload of its host out", () =>
+  fullTierTest("from a program outside any workload do not lock out workloads on its host", () =>
     expectNoLockout("a", unmanaged, () => hold(unmanaged, web, 80), [client]),
   );
 
@@ -218,20 +218,20 @@ describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`
       unmanaged,
     ]));
 
-  fullTierTest("of a joined host keep no other host out", () =>
+  fullTierTest("from a joined host do not lock out other hosts", () =>
     expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_OPAQUE), [client]),
   );
 
-  fullTierTest("of a joined host that never asks for a stream keep no other host out", () =>
+  fullTierTest("from a joined host that never opens a stream do not lock out other hosts", () =>
     expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_STREAMS), [client]),
   );
 
-  fullTierTest("that never begin their TLS handshake keep no host of the mesh out", () =>
+  fullTierTest("that never start a TLS handshake do not lock out mesh hosts", () =>
     expectNoLockout("b", outside, () => hold(outside, ADDRESS.b, 15_008), [client]),
   );
 
   fullTierTest(
-    "of which every one has had its answer, keep no other user of the host out",
+    "that are idle after one response do not lock out other users of the host",
     async () => {
       const used = await unmanaged.run(
         async (kit, host, count) => {
@@ -259,7 +259,7 @@ describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`
     },
   );
 
-  fullTierTest("are told once a minute in words that name the caller", () => {
+  fullTierTest("are logged with a description of the client", () => {
     const loggedClients = (host: Member): string[] =>
       mesh.log(`agent-${host}`).match(/"caller":"[^"]+"/g) ?? [];
     for (const caller of [

@@ -31,14 +31,14 @@ const PUBLISHED: Program = {
   user: "root",
   ports: [{ port: 7300, protocol: "HTTP" }],
   probes: [
-    { what: "a page of a container", script: page(7300), seen: CALLERS_SEEN },
+    { what: "a container's page", script: page(7300), seen: CALLERS_SEEN },
     {
-      what: "a page of a container, by a port that nobody declares",
+      what: "a container's page, on an undeclared port",
       script: page(7301),
       seen: CALLERS_SEEN,
     },
     {
-      what: "a page of a container, for one on another host",
+      what: "a container's page, from a container on another host",
       script: page(7300),
       seen: CALLERS_SEEN,
       by: [

@@ -21,13 +21,17 @@ export const NAMES: Program = {
   ports: [],
   probes: [
     {
-      what: "whether a service of the mesh is found by its name",
+      what: "a lookup of a mesh service's short name",
       script: finds("nginx"),
       by: MEMBERS,
     },
-    { what: "the same by its full name", script: finds("nginx.default.mesh"), by: MEMBERS },
+    {
+      what: "a lookup of a mesh service's full name",
+      script: finds("nginx.default.mesh"),
+      by: MEMBERS,
+    },
     { what: "the address of a name", script: "getent ahostsv4 $TO | grep STREAM", by: MEMBERS },
-    { what: "a name that nobody has", script: "getent hosts nobody.corp.example", by: MEMBERS },
+    { what: "a name that does not exist", script: "getent hosts nobody.corp.example", by: MEMBERS },
     { what: "the host's own name", script: "getent hosts $(hostname)", by: MEMBERS },
   ],
 };

@@ -73,7 +73,7 @@ export const PROGRAMS: readonly Program[] = [
     ports: [{ port: 80, protocol: "HTTP" }],
     probes: [
       {
-        what: "the server's status, which is for local callers",
+        what: "the server's status, which only local clients may read",
         script: status("/server-status", 80),
         seen: callersIn("/var/log/apache2/access.log", "/server-status"),
       },
@@ -109,7 +109,7 @@ export const PROGRAMS: readonly Program[] = [
     ports: [{ port: 6379, protocol: "TCP" }],
     probes: [
       {
-        what: "a question without a password, which protected mode answers to loopback alone",
+        what: "a command without a password, which protected mode allows only from loopback",
         script: String.raw`timeout 5 redis-cli -h $TO client info 2>&1 | grep -o 'DENIED\| addr=.*:' | sed 's/:[0-9]* .*//'`,
       },
     ],
@@ -130,7 +130,7 @@ EOF`,
     ports: [{ port: 514, protocol: "UDP" }],
     probes: [
       {
-        what: "a line by UDP, written down with its sender",
+        what: "a line by UDP, logged with its sender",
         script: "logger -d -n $TO -P 514 heard",
         seen: callersIn("/var/log/network"),
       },
@@ -168,7 +168,7 @@ EOF`,
     ports: [{ port: 5672, protocol: "TCP" }],
     probes: [
       {
-        what: "a login as guest, who may come by loopback alone",
+        what: "a login as guest, which is allowed only from loopback",
         script: `timeout 10 python3 -c 'import pika, sys; pika.BlockingConnection(pika.ConnectionParameters(sys.argv[1])); print("in")' $TO 2>&1 | tail -n 1 | grep -o 'AuthenticationError\\|in$'`,
         seen: String.raw`sed -n 's/.*accepting AMQP connection.*(\(.*\):[0-9]* ->.*/\1/p' /var/log/rabbitmq/rabbit@b.log`,
       },
@@ -182,7 +182,7 @@ EOF`,
     ports: [{ port: 2181, protocol: "TCP" }],
     probes: [
       {
-        what: "how it is",
+        what: "the server's status",
         script: "exec 3<> /dev/tcp/$TO/2181; echo srvr >&3; head -n 1 <&3 | cut -d - -f 1",
       },
     ],
@@ -196,7 +196,7 @@ EOF`,
     isDown: true,
     probes: [
       {
-        what: "a connection to a port on which nobody listens",
+        what: "a connection to a port without a listener",
         script: `bash -c "exec 3<>/dev/tcp/$TO/7999 && echo connected" 2>&1 | grep -o 'connected\\|refused\\|No route.*'`,
       },
     ],
@@ -224,7 +224,7 @@ EOF
     },
     probes: [
       {
-        what: "a page by a balancer that checks the health of apache",
+        what: "a page through a load balancer that health-checks apache",
         script: "sleep 2; curl -s -m 5 -o /dev/null -w '%{http_code}' http://127.0.0.1:8000/",
         by: [["outsider", "loopback"]],
       },
@@ -243,7 +243,7 @@ EOF
     },
     probes: [
       {
-        what: "who replicates, and how far it is",
+        what: "the replicas and their state",
         script: `for i in $(seq 40); do
             psql -h /var/run/postgresql -U watcher -d postgres -Atc "select client_addr, state from pg_stat_replication" | grep streaming && break
             sleep 0.5
@@ -328,7 +328,7 @@ EOF
     ports: [{ port: 8082, protocol: "HTTP" }],
     probes: [
       {
-        what: "a page for Alice, who is logged in, and then for somebody who is not",
+        what: "a page for the logged-in user Alice, then for an anonymous user",
         script: `echo secret | kinit alice > /dev/null; call="curl -s -m 5 -o /dev/null -w %{http_code}\\n http://$AT:8082/"
           $call --negotiate -u :; for i in $(seq 20); do $call; done | grep -q 200 && echo "and anybody" || echo "and nobody else"`,
         by: [
@@ -350,7 +350,7 @@ EOF
     ports: [{ port: 9080, protocol: "HTTP" }],
     probes: [
       {
-        what: "which of two programs with one port number answers",
+        what: "which of two programs with one port number responds",
         script: "curl -s -m 5 http://$AT:9080/name",
         by: [
           ["host", "ipv4"],

@@ -42,12 +42,12 @@ export const TRACED: Program = {
   ports: [{ port: 7210, protocol: "HTTP" }],
   probes: [
     {
-      what: "whether each of 20 calls without a trace leaves one",
+      what: "whether each of 20 requests without a trace produces a span",
       script: `key=$RANDOM-$RANDOM; for i in $(seq 20); do curl -s -m 5 -o /dev/null http://$AT:7210/$key; done; sleep 0.2
         [ "$(curl -s -m 5 http://$AT:4318/$key | grep -c .)" = 20 ] && echo each || echo few`,
     },
     {
-      what: "the parents of two calls in a caller's traces, of which one is sampled",
+      what: "the parent spans of two requests in a client's trace, one sampled and one not",
       script: `trace=$(tr -d - < /proc/sys/kernel/random/uuid); ${IN_A_TRACE}-00"; ${IN_A_TRACE}-01"; sleep 0.2
         curl -s -m 5 http://$AT:4318/$trace | sed "s/$trace/its trace,/"`,
     },
