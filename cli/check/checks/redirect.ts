@@ -71,7 +71,7 @@ function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
         warning(
           "dry-run",
           `cannot test the redirect on this host: ${value.reason}`,
-          "`meshctl join` tests the redirect again",
+          "`meshctl join` reports whether the redirect works",
         ),
       ];
   }

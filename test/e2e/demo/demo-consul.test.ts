@@ -25,7 +25,7 @@ const run = (env: Record<string, string>, ...more: readonly string[]) =>
 
 // Full tier only. The fast tier covers a real Consul in the tests of registry/.
 const story = isFull ? test.skipIf(missing.length > 0) : () => {};
-story("step 12 of the demo's check holds on a real Consul, and leaves nothing behind", () => {
+story("step 12 of the demo's check passes on a real Consul, and leaves nothing behind", () => {
   const { status, stdout, stderr } = run(
     { IRONMESH_CONSUL: consulExecutable() },
     ...["--part", "12", "--consul-away", OUTAGE_SECONDS],
@@ -40,5 +40,5 @@ story("step 12 of the demo's check holds on a real Consul, and leaves nothing be
 test.skipIf(missing.length > 0)("the demo explains how to get Consul when it is missing", () => {
   const { status, stderr } = run({ IRONMESH_CONSUL: "", PATH: "/nonexistent" }, "--part", "12");
   expect(status).toBe(1);
-  expect(stderr).toContain("A mesh on Consul needs a Consul, and there is none here: run");
+  expect(stderr).toContain("Cannot find the Consul executable: run");
 });
