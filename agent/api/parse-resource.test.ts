@@ -691,7 +691,9 @@ test("DYNAMIC_DNS needs wildcard hosts and a protocol that carries a host name",
   const dynamic = (hosts: string[], protocol: string, more: Spec = {}) =>
     problemsIn(
       resource("networking.istio.io/v1", "ServiceEntry", {
-        ...{ hosts, resolution: "DYNAMIC_DNS", ports: [{ number: 1, name: "x", protocol }] },
+        hosts,
+        resolution: "DYNAMIC_DNS",
+        ports: [{ number: 1, name: "x", protocol }],
         ...more,
       }),
     );

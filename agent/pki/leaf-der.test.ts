@@ -35,12 +35,13 @@ test.each([
     const issuer = new x509.X509Certificate(root.certificatePem);
     const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;
     const theirs = await x509.X509CertificateGenerator.create({
-      ...{ serialNumber: serial, subject: [{ O: ["Ironmesh"] }], issuer: issuer.subjectName },
-      ...{
-        notBefore: new Date(nowMs),
-        notAfter: new Date(Math.floor((nowMs + lifetimeMs) / 1_000) * 1_000),
-      },
-      ...{ publicKey, signingAlgorithm: P256 },
+      serialNumber: serial,
+      subject: [{ O: ["Ironmesh"] }],
+      issuer: issuer.subjectName,
+      notBefore: new Date(nowMs),
+      notAfter: new Date(Math.floor((nowMs + lifetimeMs) / 1_000) * 1_000),
+      publicKey,
+      signingAlgorithm: P256,
       signingKey: (await crypto.subtle.generateKey(P256, false, ["sign"])).privateKey,
       extensions: [
         new x509.BasicConstraintsExtension(false, undefined, true),
@@ -77,7 +78,8 @@ test("a CSR with any byte changed, removed or added is not recognised", async ()
 test("a CSR from another tool is read by the library", async () => {
   const identity = identityOf(3);
   const { rawData } = await x509.Pkcs10CertificateRequestGenerator.create({
-    ...{ name: [{ CN: ["other"] }], signingAlgorithm: P256 },
+    name: [{ CN: ["other"] }],
+    signingAlgorithm: P256,
     keys: await crypto.subtle.generateKey(P256, true, ["sign", "verify"]),
     extensions: [new x509.SubjectAlternativeNameExtension([{ type: "url", value: identity }])],
   });

@@ -18,7 +18,9 @@ import {
 } from "./undo-records.ts";
 
 const GOOD: RuleOptions = {
-  ...{ backend: "nft", mode: "declared", resolvers: [] },
+  backend: "nft",
+  mode: "declared",
+  resolvers: [],
   exclusions: { uids: [], cidrs: [], ports: [] },
 };
 const uid = process.getuid?.() ?? 0;
@@ -44,12 +46,21 @@ const runner = {
 const command = (deps: Partial<RedirectCommandDeps>) =>
   new RedirectCommand(
     {
-      ...{ ...GOOD, agentUid: uid || 777, hasIpv6: false, sshPorts: [22] },
-      ...{ hostListenerPort: 15001, inboundPort: 15006, containerPort: 15007 },
-      ...{ meshPort: 15008, dnsPort: 15053, guardPipe: join(stateDir, "guard") },
+      ...GOOD,
+      agentUid: uid || 777,
+      hasIpv6: false,
+      sshPorts: [22],
+      hostListenerPort: 15001,
+      inboundPort: 15006,
+      containerPort: 15007,
+      meshPort: 15008,
+      dnsPort: 15053,
+      guardPipe: join(stateDir, "guard"),
     },
     {
-      ...{ runner, print() {}, loadSnapshot: async () => undefined },
+      runner,
+      print() {},
+      loadSnapshot: async () => undefined,
       owners: { uidOf: () => 1234, sliceOf: () => ({ is: "absent" }), bridges: () => [] },
       ...deps,
     },

@@ -10,7 +10,8 @@ import type { RedirectPlan } from "./plan/plan.ts";
 
 const plan = {
   ...planned(BACKENDS[0]),
-  ...{ backend: "iptables", families: ["ip"] },
+  backend: "iptables",
+  families: ["ip"],
   chains: [{ name: "in", table: "nat", entry: undefined, rules: [] }],
 } as unknown as RedirectPlan;
 

@@ -17,7 +17,11 @@ const snapshot = {
   ],
 } as unknown as Snapshot;
 const at = (address: string, uid: number): Listening => ({
-  ...{ isUdp: false, address, port: 8090, uid, cgroup: undefined },
+  isUdp: false,
+  address,
+  port: 8090,
+  uid,
+  cgroup: undefined,
 });
 
 function world(known: readonly string[] | "old kernel" = []) {
@@ -27,7 +31,8 @@ function world(known: readonly string[] | "old kernel" = []) {
   const note = (target: string, { host: { portConflicts: taken = [] } }: Snapshot): void =>
     void done.push(`${target} ${taken.join()}`);
   const watch = new PortConflictWatcher({
-    ...{ timers: clock, log: SILENT_LOG },
+    timers: clock,
+    log: SILENT_LOG,
     host: {
       owners: { uidOf: () => undefined },
       addresses: () => ["10.0.0.10", "10.0.0.20"],

@@ -15,7 +15,10 @@ const snapshotOf = (selector: ProcessSelector, appAddress = "10.0.0.10", protoco
   }) as unknown as Snapshot;
 
 const at = (address: string, uid: number, unit?: string): Listening => ({
-  ...{ isUdp: false, address, port: 8090, uid },
+  isUdp: false,
+  address,
+  port: 8090,
+  uid,
   cgroup:
     unit === undefined ? undefined : unit === "init" ? "/init.scope" : `/system.slice/${unit}`,
 });
@@ -27,7 +30,8 @@ function seen(
   const snapshot = snapshotOf(selector, app || undefined, sockets[0]?.isUdp ? "udp" : "http");
   const found = withPortConflicts(snapshot, {
     owners: { uidOf: () => SHOP },
-    ...{ sockets, addresses: ["127.0.0.1", "::1", ...HOST] },
+    sockets,
+    addresses: ["127.0.0.1", "::1", ...HOST],
     before: new Set(before === "" ? [] : [before]),
   });
   const excluded = (found.host.portConflicts ?? []).map((conflict) => conflict.split(" ")[0]);

@@ -14,7 +14,9 @@ test("after a burst of 100, a thread writes a debug message 20 times a second an
     fail() {},
   });
   const line = (message: string, suppressed?: number): FromThread => ({
-    ...{ type: "log", level: "debug", message },
+    type: "log",
+    level: "debug",
+    message,
     fields: { from: "a", suppressed },
   });
   const write = (message: string): void => log.debug(message, { from: "a" });

@@ -26,8 +26,13 @@ test("--yes grants an account that another host holds only if the operator names
   } as unknown as Terminal;
   const apply = (...sharedAccounts: readonly string[]) =>
     applySteps(client, terminal, {
-      ...{ files: [], isDryRun: false, isApproved: true, sharedAccounts },
-      ...{ withinMs: 60_000, watchMs: 1_000, ignoresTraffic: false },
+      files: [],
+      isDryRun: false,
+      isApproved: true,
+      sharedAccounts,
+      withinMs: 60_000,
+      watchMs: 1_000,
+      ignoresTraffic: false,
     });
   await expect(apply("other")).rejects.toThrow("--yes does not grant accounts");
   expect(errorLines).toEqual([

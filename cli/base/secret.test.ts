@@ -98,7 +98,10 @@ test("only hosts that serve a Gateway naming the secret receive it and its repla
 test("Kubernetes Secrets are imported as printed, including Istio's -cacert secret", async () => {
   const base64 = (text: string): string => Buffer.from(text).toString("base64");
   const secret = (name: string, data: object) => ({
-    ...{ apiVersion: "v1", kind: "Secret", metadata: { name, namespace: "istio-system" }, data },
+    apiVersion: "v1",
+    kind: "Secret",
+    metadata: { name, namespace: "istio-system" },
+    data,
   });
   const list = {
     kind: "List",
@@ -125,7 +128,10 @@ test("Kubernetes Secrets are imported as printed, including Istio's -cacert secr
 
 test("CA certificates are imported from a Kubernetes ConfigMap in plain text", async () => {
   const map = (name: string, data: object) => ({
-    ...{ apiVersion: "v1", kind: "ConfigMap", metadata: { name }, data },
+    apiVersion: "v1",
+    kind: "ConfigMap",
+    metadata: { name },
+    data,
   });
   const create = (...items: readonly object[]) =>
     runMeshctl(["secret", "create", "-f", "-"], {

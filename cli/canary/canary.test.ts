@@ -38,7 +38,10 @@ test("each build has canaries, busy hosts go first, and no wave has both hosts o
 
 const row = (host: string | undefined, calls: number, errors: number): TrafficRow => ({
   ...(host === undefined ? {} : { host }),
-  ...{ reporter: "destination", service: "web", calls, errors },
+  reporter: "destination",
+  service: "web",
+  calls,
+  errors,
 });
 const callers = (calls: number, errors: number): TrafficRow => ({
   ...row(undefined, calls, errors),
@@ -120,8 +123,15 @@ async function upgrade(
       states[host] === "canary" && behaviours[host] === "failing" ? 100 : 0,
     );
   const plan = {
-    ...{ canaries: ["a"], canaryPercent: 10, batchPercent: 25, observeMs: 60_000, callsMin: 100 },
-    ...{ increasePercentMax: 1, stopsAfterCanaries: false, isDryRun: false, ...more },
+    canaries: ["a"],
+    canaryPercent: 10,
+    batchPercent: 25,
+    observeMs: 60_000,
+    callsMin: 100,
+    increasePercentMax: 1,
+    stopsAfterCanaries: false,
+    isDryRun: false,
+    ...more,
   };
   const clientOf = (server?: number): CanaryDeps["client"] => {
     const has = (host: string): boolean =>

@@ -40,7 +40,8 @@ for (const [what, response] of [
     const findings = await findingsWith((socket) => socket.end(response));
     expect(findings.length).toBeGreaterThan(10);
     expect(findings.find(({ check }) => check === "running")).toMatchObject({
-      ...{ group: "agent", level: "warning" },
+      group: "agent",
+      level: "warning",
       message: expect.stringContaining("the agent could not be checked: "),
       hint: expect.stringContaining("meshctl check"),
     });

@@ -211,21 +211,19 @@ const MANY = [
     MeshGateway: {},
   },
   {
-    ...{
-      Kind: "service-defaults",
-      Name: "web",
-      Meta: { owner: "a" },
-      ModifyIndex: 7,
-      Protocl: "http",
-    },
+    Kind: "service-defaults",
+    Name: "web",
+    Meta: { owner: "a" },
+    ModifyIndex: 7,
+    Protocl: "http",
     UpstreamConfig: { Overrides: [{ Name: "db", Limits: { MaxConnections: 9, MaxBytes: 1 } }] },
   },
   {
-    ...{ Kind: "service-resolver", Name: "db", ConnectTimeout: 1_500_000_000 },
-    ...{
-      Subsets: { v1: { Filter: "Service.Meta.v != 1" } },
-      Failover: { "*": { Datacenters: ["dc2"] } },
-    },
+    Kind: "service-resolver",
+    Name: "db",
+    ConnectTimeout: 1_500_000_000,
+    Subsets: { v1: { Filter: "Service.Meta.v != 1" } },
+    Failover: { "*": { Datacenters: ["dc2"] } },
     LoadBalancer: {
       Policy: "maglev",
       HashPolicies: [{ Field: "header", FieldValue: "x-id" }, { SourceIP: true }],

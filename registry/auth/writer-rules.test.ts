@@ -386,7 +386,9 @@ test("an admin's change cannot give a writer's stored route another namespace's 
 function bankSnapshot(...more: readonly ResourceDocument[]): unknown {
   const resources = [...MESH, ...more];
   const hosts = ["shop/web", "bank/pay"].map((account, i) => ({
-    ...{ name: `vm-${i + 1}`, addresses: [`10.0.0.${i + 1}`], serviceAccounts: [account] },
+    name: `vm-${i + 1}`,
+    addresses: [`10.0.0.${i + 1}`],
+    serviceAccounts: [account],
   }));
   const catalog = new EmbeddedCatalog().view({
     resources,
@@ -397,7 +399,10 @@ function bankSnapshot(...more: readonly ResourceDocument[]): unknown {
   });
   if (!catalog.ok) throw new Error(JSON.stringify(catalog.error));
   const { services, clusters, workloads } = compile({
-    ...{ epoch: 1, version: 1, resources, ...catalog.value },
+    epoch: 1,
+    version: 1,
+    resources,
+    ...catalog.value,
     mesh: { trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
     host: { name: "vm-2", addresses: ["10.0.0.2"] },
     slots: new SlotAllocator(16, 500).draft(),

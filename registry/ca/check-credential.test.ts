@@ -35,8 +35,10 @@ test("a chain and its key are stored as one PEM text, key first, with the names 
 test("a certificate or key that clients would not accept is rejected with advice", () => {
   const short = generateKeyPairSync("rsa", { modulusLength: 1_024 }).privateKey;
   const locked = short.export({
-    ...{ type: "pkcs8", format: "pem" },
-    ...{ cipher: "aes-256-cbc", passphrase: "x" },
+    type: "pkcs8",
+    format: "pem",
+    cipher: "aes-256-cbc",
+    passphrase: "x",
   }) as string;
   expect(flawOf({ certificate })).toContain("give both");
   expect(flawOf({})).toContain("the secret is empty");
@@ -64,7 +66,9 @@ test("keys that gateways cannot use, and certificates that are not for servers, 
     const name = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
     const keys = (await crypto.subtle.generateKey(name, true, ["sign", "verify"])) as CryptoKeyPair;
     const made = await x509.X509CertificateGenerator.createSelfSigned({
-      ...{ name: "CN=x", keys, signingAlgorithm: name },
+      name: "CN=x",
+      keys,
+      signingAlgorithm: name,
       notAfter: new Date(NOW + 90 * DAY),
       extensions: usage === undefined ? [] : [new x509.ExtendedKeyUsageExtension([usage])],
     });

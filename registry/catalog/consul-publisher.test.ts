@@ -25,8 +25,14 @@ const SERVICES = Array.from({ length: 12 }, (_, n): CatalogService => {
   };
 });
 const endpointOf = (host: string): CatalogEndpoint => ({
-  ...{ host, address: `10.0.0.${host.at(-1)}`, workload: "app", namespace: "default" },
-  ...{ serviceAccount: "app", labels: { version: "v1" }, weight: 1, hasAgent: true },
+  host,
+  address: `10.0.0.${host.at(-1)}`,
+  workload: "app",
+  namespace: "default",
+  serviceAccount: "app",
+  labels: { version: "v1" },
+  weight: 1,
+  hasAgent: true,
   ports: [{ port: 80, targetPort: 8080 }],
 });
 
@@ -41,9 +47,17 @@ function serverOf(consul: ConsulClient, hosts: string[]) {
     return { cancel() {} };
   };
   const publisher = new ConsulPublisher("test", {
-    ...{ consul, api, clock, timers: { after }, random: new SeededRandom(1), log: SILENT_LOG },
-    ...{ services: () => SERVICES, endpointsOf: () => ["vm-1", "vm-2", "vm-3"].map(endpointOf) },
-    ...{ version: () => "1", connectedHosts: () => hosts, known: async () => [] },
+    consul,
+    api,
+    clock,
+    timers: { after },
+    random: new SeededRandom(1),
+    log: SILENT_LOG,
+    services: () => SERVICES,
+    endpointsOf: () => ["vm-1", "vm-2", "vm-3"].map(endpointOf),
+    version: () => "1",
+    connectedHosts: () => hosts,
+    known: async () => [],
   });
   /** Runs one sync round and returns the number of registrations. */
   const sync = async (afterMs: number): Promise<number> => {
@@ -96,8 +110,13 @@ fullTierTest()(
       const clock = new VirtualClock();
       const found = Promise.withResolvers<readonly { name: string }[]>();
       const stop = discoverServices({
-        ...{ api, clock, timers: clock, random: new SeededRandom(1), log: SILENT_LOG },
-        ...{ known: async () => [], onFailure: found.reject },
+        api,
+        clock,
+        timers: clock,
+        random: new SeededRandom(1),
+        log: SILENT_LOG,
+        known: async () => [],
+        onFailure: found.reject,
         discover: async (services) => found.resolve(services),
       });
       expect(await found.promise).toMatchObject([{ name: "service-3" }]);

@@ -117,7 +117,10 @@ test("a Consul service with a declared service's name gets none of its traffic, 
 
 test("a source's service of another namespace has its own ports, and a bare name only where that namespace runs", () => {
   const api: DiscoveredService = {
-    ...{ source: "k8s", namespace: "orders", name: "api", protocol: "" },
+    source: "k8s",
+    namespace: "orders",
+    name: "api",
+    protocol: "",
     ports: [{ port: 53, name: "dns", protocol: "UDP" }],
     endpoints: [{ ...at("10.1.0.1", 5353), servicePort: 53, isUdp: true }],
   };

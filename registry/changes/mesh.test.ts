@@ -276,11 +276,15 @@ test("an unserved Gateway API Gateway, and an HTTPRoute without its Gateway, are
   const metadata = { name: "public" };
   const listeners = [{ name: "http", port: 80, protocol: "HTTP" }];
   const gateway = (app: string) => ({
-    ...{ apiVersion, kind: "Gateway", metadata },
+    apiVersion,
+    kind: "Gateway",
+    metadata,
     spec: { gatewayClassName: "istio", listeners, infrastructure: { labels: { app } } },
   });
   const route = (name: string) => ({
-    ...{ apiVersion, kind: "HTTPRoute", metadata },
+    apiVersion,
+    kind: "HTTPRoute",
+    metadata,
     spec: { parentRefs: [{ name }] },
   });
   const process = { agent: true };
@@ -341,7 +345,9 @@ test("a selector that matches no Workload is accepted with a warning that names 
     kind: "ServiceEntry",
     metadata: { name: "db", namespace: "default" },
     spec: {
-      ...{ hosts: ["db.example"], resolution: "STATIC", ports: [{ number: 80, name: "http" }] },
+      hosts: ["db.example"],
+      resolution: "STATIC",
+      ports: [{ number: 80, name: "http" }],
       workloadSelector: { labels: { app } },
     },
   });
@@ -465,8 +471,13 @@ test("removing a host removes its endpoints and its grant, and frees its name", 
     error: { code: "not_found" },
   });
   await store.addToken({
-    ...{ secretSha256: "again", host: "vm-1", serviceAccounts: [], addresses: ["10.0.0.9"] },
-    ...{ createdBy: "ann", createdAtMs: 0, expiresAtMs: clock.wallMs() + 1_000 },
+    secretSha256: "again",
+    host: "vm-1",
+    serviceAccounts: [],
+    addresses: ["10.0.0.9"],
+    createdBy: "ann",
+    createdAtMs: 0,
+    expiresAtMs: clock.wallMs() + 1_000,
   });
   const use = {
     secretSha256: "again",

@@ -11,14 +11,12 @@ const AFTER_MS = 5 * MINUTE_MS;
 const HELD_MAX_MS = 120 * MINUTE_MS;
 
 const hostOf = (name: string, joinedAtMs = 0): HostRecord => ({
-  ...{
-    name,
-    serviceAccounts: [],
-    addresses: [],
-    areAddressesPinned: false,
-    joinedAtMs,
-    memberSinceMs: 0,
-  },
+  name,
+  serviceAccounts: [],
+  addresses: [],
+  areAddressesPinned: false,
+  joinedAtMs,
+  memberSinceMs: 0,
   ...(name.startsWith("pet") ? {} : { removeAfterMs: AFTER_MS }),
 });
 

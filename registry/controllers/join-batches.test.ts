@@ -10,7 +10,8 @@ test("a lone join is committed at once, later ones together by their token's cre
   const clock = new VirtualClock();
   const commits: string[] = [];
   const batches = new JoinBatches({
-    ...{ clock, timers: clock },
+    clock,
+    timers: clock,
     commit: async (uses) => {
       commits.push(uses.map(({ host }) => host).join(""));
       if (uses[0]?.host === "c") throw new Error("away");
@@ -33,7 +34,8 @@ test("joins that arrive one by one, 100 a second, share commits although a commi
   const clock = new VirtualClock();
   const sizes: number[] = [];
   const batches = new JoinBatches({
-    ...{ clock: { nowMs: () => clock.nowMs() + 8 * sizes.length }, timers: clock },
+    clock: { nowMs: () => clock.nowMs() + 8 * sizes.length },
+    timers: clock,
     commit: async (uses) => {
       sizes.push(uses.length);
       return uses.map(() => err("name_taken"));
@@ -52,7 +54,9 @@ test("with 1,000 agents a burst of joins makes about one version a second", asyn
   const clock = new VirtualClock();
   let commits = 0;
   const batches = new JoinBatches({
-    ...{ clock, timers: clock, sessionCount: () => 1_000 },
+    clock,
+    timers: clock,
+    sessionCount: () => 1_000,
     commit: async (uses) => {
       commits++;
       return uses.map(() => err("name_taken"));

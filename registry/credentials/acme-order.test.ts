@@ -36,7 +36,9 @@ beforeEach(async () => {
       fields,
     } = responses[request.url ?? ""] ?? { status: 404, body: {} };
     response.writeHead(status, {
-      ...{ "content-type": "application/json", "replay-nonce": "a-nonce", ...fields },
+      "content-type": "application/json",
+      "replay-nonce": "a-nonce",
+      ...fields,
     });
     response.end(JSON.stringify(body));
   });

@@ -46,14 +46,12 @@ let duringValidation: () => Promise<unknown>;
 const change = (parts: Partial<AccessChange>) =>
   store.changeAccess(() =>
     ok({
-      ...{
-        putOperators: [],
-        removeOperators: [],
-        removeTokens: [],
-        actions: [],
-        user: "ann",
-        atMs: 0,
-      },
+      putOperators: [],
+      removeOperators: [],
+      removeTokens: [],
+      actions: [],
+      user: "ann",
+      atMs: 0,
       ...parts,
     }),
   );
@@ -61,7 +59,10 @@ const putOrder = (parts: Partial<Order> = {}) =>
   change({
     putSecrets: [
       secretCodec.seal(orderOf("shop"), {
-        ...{ hosts: ["shop.example.com"], server: SERVER, atMs: 0, user: "ann" },
+        hosts: ["shop.example.com"],
+        server: SERVER,
+        atMs: 0,
+        user: "ann",
         ...parts,
       }),
     ],
@@ -81,15 +82,13 @@ const order: typeof orderCertificate = async (hosts, _server, { url }, { publish
 };
 const makeOrders = () =>
   new CertificateOrders({
-    ...{
-      store,
-      secretCodec,
-      order,
-      clock,
-      timers: clock,
-      random: new SeededRandom(1),
-      log: SILENT_LOG,
-    },
+    store,
+    secretCodec,
+    order,
+    clock,
+    timers: clock,
+    random: new SeededRandom(1),
+    log: SILENT_LOG,
     changeAccess: (compute) => store.changeAccess(compute),
     agents: () => [],
   });

@@ -29,12 +29,24 @@ const PAY = { workload: "pay", namespace: "bank", identity: identityOf("bank/pay
 
 const edge = (failed: number, parts: Partial<EdgeSample> = {}): EdgeSample =>
   sample("cart", "pay", {
-    ...{ source: CART, destination: PAY, service: "pay.bank.mesh", requests: 100, failed },
+    source: CART,
+    destination: PAY,
+    service: "pay.bank.mesh",
+    requests: 100,
+    failed,
     ...parts,
   });
 const call = (path: string, parts: Partial<FailedCall> = {}): FailedCall => ({
-  ...{ id: path, agoMs: 0, protocol: "http", method: "GET", path },
-  ...{ status: 500, flags: "-", durationMs: 1, attempts: 1, ...parts },
+  id: path,
+  agoMs: 0,
+  protocol: "http",
+  method: "GET",
+  path,
+  status: 500,
+  flags: "-",
+  durationMs: 1,
+  attempts: 1,
+  ...parts,
 });
 
 async function start() {
@@ -80,7 +92,10 @@ test("a burst of failures is recorded with no dashboard open, and kept for a day
   await run(5, bothEnds(50));
   await run(180, bothEnds(0));
   expect(page("admin")).toMatchObject({
-    ...{ source: "cart.shop", destination: "pay.bank", isOngoing: false, health: "failing" },
+    source: "cart.shop",
+    destination: "pay.bank",
+    isOngoing: false,
+    health: "failing",
     calls: [{ host: "vm2", path: "/a", traceId, traceUrl: undefined }],
   });
   const { length } = mesh.queried;
@@ -177,7 +192,8 @@ test("in a mass outage queries are rate limited, and one source displaces no oth
   const ports = [{ number: 80, name: "http", protocol: "HTTP" }];
   await mesh.put({
     ...workloadOf("shop/many", "vm1"),
-    ...{ apiVersion: "networking.istio.io/v1", kind: "ServiceEntry" },
+    apiVersion: "networking.istio.io/v1",
+    kind: "ServiceEntry",
     spec: { hosts: names.map((name) => `${name}.test`), ports },
   });
   const unknown = { workload: "unknown", namespace: "unknown", identity: "unknown" };

@@ -36,8 +36,12 @@ const nameOf = async (token: string): Promise<string> => {
 const put = (operator: OperatorRecord, ...removeOperators: string[]) =>
   store.changeAccess(() =>
     ok({
-      ...{ putOperators: [operator], removeOperators, removeTokens: [] },
-      ...{ user: "", actions: [], atMs: nowMs },
+      putOperators: [operator],
+      removeOperators,
+      removeTokens: [],
+      user: "",
+      actions: [],
+      atMs: nowMs,
     }),
   );
 const ADMIN = { roles: ["admin"], createdAtMs: 0, expiresAtMs: Number.MAX_SAFE_INTEGER } as const;

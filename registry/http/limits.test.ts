@@ -122,8 +122,13 @@ test("hosts that retry revoked or expired tokens do not throttle a valid token f
   const createdAtMs = clock.wallMs();
   for (const [secret, ttlMs] of Object.entries({ valid: 60_000, expired: 0 }))
     await store.addToken({
-      ...{ secretSha256: hashOfSecret(secret), host: "vm", serviceAccounts: [], addresses: [] },
-      ...{ createdBy: "ann", createdAtMs, expiresAtMs: createdAtMs + ttlMs },
+      secretSha256: hashOfSecret(secret),
+      host: "vm",
+      serviceAccounts: [],
+      addresses: [],
+      createdBy: "ann",
+      createdAtMs,
+      expiresAtMs: createdAtMs + ttlMs,
     });
   const deps: Partial<AgentRoutesDeps> = { limits: new Limits(clock), store, clock };
   const routes = agentRoutes(deps as AgentRoutesDeps);

@@ -46,7 +46,10 @@ const claim = (sender: Candidate) => new Promise((resolve) => clones.claim(sende
 /** The clock does not advance by itself, so a test hangs if this waits. */
 const senderOf = (sender: Candidate) =>
   senderOfReport(record, sender, {
-    ...{ cloneDetector: clones, clock, timers: clock, startedMs },
+    cloneDetector: clones,
+    clock,
+    timers: clock,
+    startedMs,
     isElsewhere: async () => isElsewhere,
   });
 

@@ -90,8 +90,13 @@ test("a host stays a target without a session, and leaves the list when it is re
 
 test("a target's address is the operator's label, else one in the requested network, else the first", () => {
   const host = (name: string, addresses: string[], labels = {}) => ({
-    ...{ name, addresses, labels },
-    ...{ serviceAccounts: [], areAddressesPinned: false, joinedAtMs: 0, memberSinceMs: 0 },
+    name,
+    addresses,
+    labels,
+    serviceAccounts: [],
+    areAddressesPinned: false,
+    joinedAtMs: 0,
+    memberSinceMs: 0,
   });
   const groups = targetsOf(
     [

@@ -34,7 +34,11 @@ function stateOf(yaml: string) {
   const { resources, problems } = readResources(yaml, "the test");
   expect(problems.filter(({ severity }) => severity === "error")).toEqual([]);
   const hosts = ["one", "two", "three"].map((name) => ({
-    ...{ name, addresses: [], joinedAtMs: 0, memberSinceMs: 0, areAddressesPinned: false },
+    name,
+    addresses: [],
+    joinedAtMs: 0,
+    memberSinceMs: 0,
+    areAddressesPinned: false,
     serviceAccounts: name === "three" ? [] : ["infra/edge"],
   }));
   return { resources: resources.map((document) => ({ document, revision: 1 })), hosts };

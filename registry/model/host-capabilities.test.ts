@@ -139,9 +139,17 @@ test("a field fails closed only for agents that lack it, and not for a newer age
   };
   const field = "AuthorizationPolicy.rules.from.source.requestPrincipals";
   await store.commit({
-    ...{ expectVersion: 0, put: [policy(spec)], remove: [], putHosts: [], removeHosts: [] },
-    ...{ putDiscovered: [], removeDiscovered: [], putAllocations: [] },
-    ...{ user: "a newer server", actions: ["apply"], atMs: 0 },
+    expectVersion: 0,
+    put: [policy(spec)],
+    remove: [],
+    putHosts: [],
+    removeHosts: [],
+    putDiscovered: [],
+    removeDiscovered: [],
+    putAllocations: [],
+    user: "a newer server",
+    actions: ["apply"],
+    atMs: 0,
   });
   await mesh.open();
   await connect(

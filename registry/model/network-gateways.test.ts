@@ -18,7 +18,11 @@ const HOSTS = (
   ] as const
 ).map(
   ([name, address]): HostRecord => ({
-    ...{ name, addresses: [address], areAddressesPinned: true, joinedAtMs: 0, memberSinceMs: 0 },
+    name,
+    addresses: [address],
+    areAddressesPinned: true,
+    joinedAtMs: 0,
+    memberSinceMs: 0,
     serviceAccounts: ["default/web"],
   }),
 );
@@ -67,22 +71,25 @@ function meshOf(text: string) {
     hosts: HOSTS,
   };
   const catalog = new EmbeddedCatalog().view({
-    ...{ resources: read.resources, hosts: HOSTS, reservations: [], discovered: [], nowMs: 0 },
+    resources: read.resources,
+    hosts: HOSTS,
+    reservations: [],
+    discovered: [],
+    nowMs: 0,
   });
   if (!catalog.ok) throw new Error(JSON.stringify(catalog.error));
   const gateways = networkGateways(state);
   const common = { trustDomain: "mesh", rootNamespace: "istio-system" };
   const at = (name: string) =>
     compile({
-      ...{
-        epoch: 1,
-        version: 1,
-        host: HOSTS.find((host) => host.name === name) ?? { name, addresses: [] },
-      },
+      epoch: 1,
+      version: 1,
+      host: HOSTS.find((host) => host.name === name) ?? { name, addresses: [] },
       mesh: { ...common, outboundPolicy: "allow_any", networkGateways: gateways },
       resources: read.resources,
       ...catalog.value,
-      ...{ slots: new SlotAllocator(16, 5_000).draft(), ports: new PortAllocator().draft() },
+      slots: new SlotAllocator(16, 5_000).draft(),
+      ports: new PortAllocator().draft(),
     });
   return { gateways, at, networks: new HostNetworks(state, gateways), problems: read.problems };
 }
@@ -108,7 +115,10 @@ test("hosts in another network are reached through its gateways, and other hosts
   const { at, gateways } = meshOf(resources());
   expect(gateways).toEqual([
     {
-      ...{ network: "there", host: "gate", address: "203.0.113.9", port: 15_443 },
+      network: "there",
+      host: "gate",
+      address: "203.0.113.9",
+      port: 15_443,
       services: ["*.local"],
     },
   ]);

@@ -22,8 +22,13 @@ const stateOf = (...documents: readonly ResourceDocument[]) => ({
     w1: { role: "web", zone: "a" },
     db: { role: "db", zone: "a" },
   }).map(([name, labels]) => ({
-    ...{ name, labels, serviceAccounts: [], addresses: [] },
-    ...{ areAddressesPinned: false, joinedAtMs: 0, memberSinceMs: 0 },
+    name,
+    labels,
+    serviceAccounts: [],
+    addresses: [],
+    areAddressesPinned: false,
+    joinedAtMs: 0,
+    memberSinceMs: 0,
   })),
 });
 

@@ -19,37 +19,51 @@ import { withTaskMembers } from "./task-members.ts";
 import { UnitBuilder } from "./units.ts";
 
 const ours = (kind: string, name: string, spec: object): ResourceDocument => ({
-  ...{ apiVersion: "ironmesh.dev/v1", kind, spec },
+  apiVersion: "ironmesh.dev/v1",
+  kind,
+  spec,
   metadata: { name, namespace: "default", labels: { app: name } },
 });
 const rule = (name = "api", more: object = {}) =>
   ours("TaskWorkload", name, {
-    ...{ source: "mesos", mesos: { principal: "marathon", name: "api" }, serviceAccount: "api" },
+    source: "mesos",
+    mesos: { principal: "marathon", name: "api" },
+    serviceAccount: "api",
     services: [{ name, ports: [{ port: 80, protocol: "HTTP", taskPort: "http" }] }],
     ...more,
   });
 const task = (n: number, more: Partial<DiscoveredTask> = {}): DiscoveredTask => ({
-  ...{ source: "mesos", id: `f/${n}`, node: "a", address: "10.0.0.1", isReady: true },
-  ...{ facts: { principal: "marathon", name: "api" }, labels: {}, cgroups: [`mesos/c${n}`] },
+  source: "mesos",
+  id: `f/${n}`,
+  node: "a",
+  address: "10.0.0.1",
+  isReady: true,
+  facts: { principal: "marathon", name: "api" },
+  labels: {},
+  cgroups: [`mesos/c${n}`],
   ports: [{ name: "http", port: 31_000 + n }],
   ...more,
 });
 const host = (name: string, address: string, ...serviceAccounts: string[]) => ({
-  ...{
-    name,
-    serviceAccounts,
-    addresses: [address],
-    areAddressesPinned: false,
-    joinedAtMs: 0,
-    memberSinceMs: 0,
-  },
+  name,
+  serviceAccounts,
+  addresses: [address],
+  areAddressesPinned: false,
+  joinedAtMs: 0,
+  memberSinceMs: 0,
 });
 const HOSTS = [host("vm1", "10.0.0.1", "default/api"), host("vm2", "10.0.0.2")];
 
 /** Also checks that every host's agent compiles the result: an error would freeze the whole source. */
 function meshOf(documents: readonly ResourceDocument[], tasks: readonly DiscoveredTask[]) {
   const stored: MeshState = {
-    ...{ epoch: 1, version: 1, hosts: HOSTS, allocations: [], discovered: [], secrets: [], tasks },
+    epoch: 1,
+    version: 1,
+    hosts: HOSTS,
+    allocations: [],
+    discovered: [],
+    secrets: [],
+    tasks,
     resources: documents.map((document) => ({ document, revision: 1 })),
   };
   const { state, unready, warnings } = withTaskMembers(stored);
@@ -89,7 +103,10 @@ test("each selected task is a Workload on its host, and an endpoint while it is 
   ]);
   expect(endpoints).toMatchObject(
     [31_001, 31_004].map((targetPort) => ({
-      ...{ host: "vm1", serviceAccount: "api", hasAgent: true, ports: [{ port: 80, targetPort }] },
+      host: "vm1",
+      serviceAccount: "api",
+      hasAgent: true,
+      ports: [{ port: 80, targetPort }],
     })),
   );
   expect(reasons).toEqual([]);
@@ -130,7 +147,9 @@ test("policies see only the task labels that copyLabels allows", () => {
 
 test("a task cannot direct its clients to another workload's port", () => {
   const db = ours("Workload", "db", {
-    ...{ hosts: ["vm1"], serviceAccount: "db", process: { user: "db" } },
+    hosts: ["vm1"],
+    serviceAccount: "db",
+    process: { user: "db" },
     services: [{ name: "db", ports: [{ port: 5432, targetPort: 31_001 }] }],
   });
   const { endpoints, reasons } = meshOf([rule(), db], [task(1)]);
@@ -187,7 +206,11 @@ test("an agent accepts a version that replaces most of its tasks at once", () =>
     const tasks = Array.from({ length: 90 }, (_, i) => task(first + i));
     const ports = allocator.draft();
     const { snapshot } = compile({
-      ...{ epoch: 1, version: 1, services: [], endpoints: new Map(), ports },
+      epoch: 1,
+      version: 1,
+      services: [],
+      endpoints: new Map(),
+      ports,
       mesh: { trustDomain: "t", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
       host: { name: "vm1", addresses: ["10.0.0.1"] },
       resources: meshOf([rule()], tasks).sent,
@@ -222,8 +245,14 @@ test("agents read a task's additional cgroups and containers, but never another 
 test("only a host that runs one of its tasks may report traffic under a TaskWorkload's name", () => {
   const hosts = [host("vm1", "10.0.0.1", "default/api"), host("vm2", "10.0.0.2", "default/api")];
   const { state } = withTaskMembers({
-    ...{ epoch: 1, version: 1, hosts, allocations: [], discovered: [], secrets: [] },
-    ...{ tasks: [task(1)], resources: [{ document: rule(), revision: 1 }] },
+    epoch: 1,
+    version: 1,
+    hosts,
+    allocations: [],
+    discovered: [],
+    secrets: [],
+    tasks: [task(1)],
+    resources: [{ document: rule(), revision: 1 }],
   });
   const facts = new MeshIndex(state, { services: [], endpoints: new Map() }, "mesh.test");
   const unknown = { workload: UNKNOWN, namespace: UNKNOWN, identity: UNKNOWN };

@@ -36,10 +36,14 @@ test("the server list is published only on change, and kept while the store is u
   const lists: ServerList["servers"][] = [];
   let others: string[] | undefined = [];
   const presence = new ServerPresence({
-    ...{ timers: clock, log: SILENT_LOG, ownUrls: () => [B], hostCount: () => 1 },
+    timers: clock,
+    log: SILENT_LOG,
+    ownUrls: () => [B],
+    hostCount: () => 1,
     store: { exchange: async () => others ?? Promise.reject(new Error("away")) },
     onList: ({ servers }) => void lists.push(servers),
-    ...{ isReadyAt: async () => false, handOver: () => 0 },
+    isReadyAt: async () => false,
+    handOver: () => 0,
   });
   await presence.start();
   for (const next of [[], [JSON.stringify([A, A2]), '["ftp://c"]'], undefined]) {
@@ -56,7 +60,11 @@ test("a server that is cut off from the store hands its agents over, unless all 
   const clock = new VirtualClock();
   const world = { reachesStore: true, isOtherReady: true, handOvers: 0 };
   const presence = new ServerPresence({
-    ...{ timers: clock, log: SILENT_LOG, ownUrls: () => [B], hostCount: () => 1, onList() {} },
+    timers: clock,
+    log: SILENT_LOG,
+    ownUrls: () => [B],
+    hostCount: () => 1,
+    onList() {},
     store: {
       exchange: async () =>
         world.reachesStore ? [JSON.stringify([A])] : Promise.reject(new Error("away")),

@@ -67,7 +67,9 @@ test("an agent's member list has the hosts with an address, and the server at th
 test("no member list is sent before keys exist", () => {
   hub = new Hub({
     signer: { sign: () => Promise.reject(new Error("nothing to sign")) },
-    ...{ clock, timers: clock, log: SILENT_LOG },
+    clock,
+    timers: clock,
+    log: SILENT_LOG,
   });
   expect(session("a")).toEqual([]);
 });
@@ -95,7 +97,8 @@ test("a host's member list has only directly reachable members, and is resent wh
   const inNetwork = (on: string, network: string) => ({
     revision: 1,
     document: {
-      ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload" },
+      apiVersion: "ironmesh.dev/v1",
+      kind: "Workload",
       metadata: { name: on, namespace: "default", labels: { [NETWORK]: network } },
       spec: { hosts: [on], serviceAccount: "web", process: { uid: 1 } },
     },

@@ -23,7 +23,9 @@ const slice = (port: number, endpoints: object[] | null, addressType = "IPv4") =
     namespace: "shop",
     labels: { "kubernetes.io/service-name": "api" },
   },
-  ...{ addressType, endpoints, ports: [{ name: "web", port }] },
+  addressType,
+  endpoints,
+  ports: [{ name: "web", port }],
 });
 const pod = (address: string, conditions: object = {}) => ({ addresses: [address], conditions });
 const partOf = (services: object[], slices: object[]) =>

@@ -62,7 +62,10 @@ test("tasks of one app are endpoints of one service at port 80, each at its own 
   expect(routes(part)).toEqual([`api-shop:80 ${ONE}:31001`, `api-shop:80 ${ONE}:31002`]);
   expect(part.services[0]?.endpoints.map((one) => one.labels)).toEqual([{}, { version: "v2" }]);
   expect(part.tasks[1]).toEqual({
-    ...{ id: "marathon-id/shop_api.2", node: ONE, address: ONE, isReady: true },
+    id: "marathon-id/shop_api.2",
+    node: ONE,
+    address: ONE,
+    isReady: true,
     facts: { frameworkId: "marathon-id", principal: "marathon", name: "api.shop" },
     labels: { version: "v2", PASSWORD: "secret" },
     ports: [{ name: "http", port: 31_002 }],
@@ -78,8 +81,11 @@ test("Marathon's labels give names, ports and protocols, and a udp,tcp port coun
     { number: 31_003, name: "admin" },
   ];
   const labels = {
-    ...{ "ironmesh.service": "dns", "ironmesh.port": "53", "ironmesh.port.admin": "9000" },
-    ...{ HAPROXY_1_MODE: "tcp", "ironmesh.protocol.admin": "grpc" },
+    "ironmesh.service": "dns",
+    "ironmesh.port": "53",
+    "ironmesh.port.admin": "9000",
+    HAPROXY_1_MODE: "tcp",
+    "ironmesh.protocol.admin": "grpc",
   };
   const part = subscribe([{ ...API, ports, labels }]).part();
   expect(routes(part).map((one) => one.replace(`${ONE}:`, ""))).toEqual([
@@ -104,7 +110,11 @@ test("a host port belongs to the agent's address, and a container port to the co
     fields: { container: { type: "DOCKER", docker } },
   };
   const overlay: TestTask = {
-    ...{ id: "db.1", name: "db", agent: TWO, containerIp: "9.0.0.7", allocated: [] },
+    id: "db.1",
+    name: "db",
+    agent: TWO,
+    containerIp: "9.0.0.7",
+    allocated: [],
     ports: [{ number: 80, labels: { "network-scope": "container" } }],
   };
   const part = subscribe([bridged, overlay]).part();

@@ -13,7 +13,8 @@ function found(stub: object = {}, group: object = {}, isHealthy?: boolean) {
   };
   const [parsed] = allocationStubs.parse([{ ID, NodeID: "n", JobVersion: 0, ...running, ...stub }]);
   const detail = allocationDetail.parse({
-    ...{ Namespace: "Shop", TaskGroup: "g" },
+    Namespace: "Shop",
+    TaskGroup: "g",
     Job: {
       ID: "api/periodic-1",
       ParentID: "api",
@@ -91,11 +92,9 @@ test("a service uses its task's mapped port, and one without a host port gets a 
   const { offers, notes } = found({}, { Services });
   expect(offers).toMatchObject(
     [8080, 80].map((servicePort) => ({
-      ...{
-        service: "api-g",
-        namespace: "shop",
-        endpoint: { address: "10.0.0.9", port: 25_000, servicePort },
-      },
+      service: "api-g",
+      namespace: "shop",
+      endpoint: { address: "10.0.0.9", port: 25_000, servicePort },
     })),
   );
   expect(notes).toEqual(["service inner of job api/periodic-1 is left out: it has no host port"]);

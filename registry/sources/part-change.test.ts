@@ -9,7 +9,8 @@ const EMPTY = { discovered: [], allocations: [], resources: [] };
 const times = <T>(length: number, make: (i: number) => T): T[] =>
   Array.from({ length }, (_, i) => make(i));
 const service = (name: string, count: number): DiscoveredService => ({
-  ...{ name, protocol: "" },
+  name,
+  protocol: "",
   endpoints: times(count, (i) => ({ address: "10.0.0.1", port: i + 1, weight: 1, labels: {} })),
 });
 const partOf = (...services: DiscoveredService[]) => ({ services, tasks: [], notes: [] });
@@ -35,12 +36,19 @@ test("sources share one service quota, which does not apply to the registry's Co
 
 test("a flood of tasks does not push out a task that has an identity", () => {
   const task = (id: string, principal: string) => ({
-    ...{ id, node: "n", address: "10.0.0.1", facts: { principal }, labels: {} },
-    ...{ isReady: true, ports: [], cgroups: [] },
+    id,
+    node: "n",
+    address: "10.0.0.1",
+    facts: { principal },
+    labels: {},
+    isReady: true,
+    ports: [],
+    cgroups: [],
   });
   const tasks = [...times(TASKS_MAX, (i) => task(`a/${i}`, "spark")), task("b/api", "marathon")];
   const document = {
-    ...{ apiVersion: "ironmesh.dev/v1", kind: "TaskWorkload" },
+    apiVersion: "ironmesh.dev/v1",
+    kind: "TaskWorkload",
     metadata: { name: "api", namespace: "default" },
     spec: { source: "mesos", mesos: { principal: "marathon" }, serviceAccount: "api" },
   };

@@ -11,7 +11,9 @@ import { COMPARE_EVERY_MS, DISTRUST_EMPTY_MS, SourceRunner, UNSELECTED_GAP_MS } 
 import type { Part, Sink } from "./source.ts";
 
 const web = (address: string, name = "web"): DiscoveredService => ({
-  ...{ name, protocol: "", endpoints: [{ address, port: 80, weight: 1, labels: {} }] },
+  name,
+  protocol: "",
+  endpoints: [{ address, port: 80, weight: 1, labels: {} }],
 });
 
 function world() {
@@ -22,14 +24,19 @@ function world() {
     let sink: Sink | undefined;
     const runner = new SourceRunner(
       {
-        ...{ name, type: "mesos", hidesSilently: true },
+        name,
+        type: "mesos",
+        hidesSilently: true,
         run: (given) => {
           sink = given;
           return new Promise(() => undefined);
         },
       },
       {
-        ...{ clock, timers: clock, random: new SeededRandom(1), log: SILENT_LOG },
+        clock,
+        timers: clock,
+        random: new SeededRandom(1),
+        log: SILENT_LOG,
         state: () => store.state(),
         async discover(user, compute) {
           if (outage.isOn) throw new Error("the store is away");

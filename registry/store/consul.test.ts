@@ -133,8 +133,13 @@ test("a token added at one server is valid at another at once, even during that 
   for (let i = 0; i < 200; i++) {
     const secretSha256 = `token ${i}`;
     await first.addToken({
-      ...{ secretSha256, host: "vm-1", serviceAccounts: [], addresses: [], createdBy: "admin" },
-      ...{ createdAtMs: i, expiresAtMs: i + 10 },
+      secretSha256,
+      host: "vm-1",
+      serviceAccounts: [],
+      addresses: [],
+      createdBy: "admin",
+      createdAtMs: i,
+      expiresAtMs: i + 10,
     });
     await new Promise((resolve) => setTimeout(resolve, i % 4));
     const use = { secretSha256, host: "vm-1", atMs: i, observedAddress: undefined };
@@ -269,7 +274,9 @@ test("churn of hosts and tasks evicts no operator's record, also a long one afte
 test("a read of the audit fetches many versions per Consul request, and omits forged ones", async () => {
   const [prefix, own] = [newPrefix(), deps()];
   const audit = Array.from({ length: 200 }, (_, i) => ({
-    ...{ version: i + 1, user: "host/vm", atMs: 1 },
+    version: i + 1,
+    user: "host/vm",
+    atMs: 1,
     actions: [`${i} ä${"x".repeat(i % 10 === 0 ? 40_000 : 0)}`],
   }));
   const first = () => ({ position: { epoch: 7, version: 200 }, rows: [], audit });

@@ -22,9 +22,18 @@ test("the resources stored for undo are bounded", async () => {
   const store = new SqliteStore({ path: ":memory:", epoch: 7 });
   for (let expectVersion = 0; expectVersion < UNDO_CHANGES_MAX; expectVersion++)
     await store.commit({
-      ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
-      ...{ putDiscovered: [], removeDiscovered: [], expectVersion },
-      ...{ user: "ann", actions: ["apply a"], atMs: 1, sealedEdits: "old" },
+      put: [],
+      remove: [],
+      putHosts: [],
+      removeHosts: [],
+      putAllocations: [],
+      putDiscovered: [],
+      removeDiscovered: [],
+      expectVersion,
+      user: "ann",
+      actions: ["apply a"],
+      atMs: 1,
+      sealedEdits: "old",
     });
   await expectBoundOfKeptEdits(store);
 });

@@ -3,8 +3,13 @@ import { expect, test } from "bun:test";
 import { type HostRecord, hostOfUse, type TokenRecord, type TokenUse } from "./store.ts";
 
 const TOKEN: TokenRecord = {
-  ...{ secretSha256: "x", host: "vm1", serviceAccounts: ["default/a"], addresses: ["10.0.0.7"] },
-  ...{ createdBy: "ann", createdAtMs: 0, expiresAtMs: 10 },
+  secretSha256: "x",
+  host: "vm1",
+  serviceAccounts: ["default/a"],
+  addresses: ["10.0.0.7"],
+  createdBy: "ann",
+  createdAtMs: 0,
+  expiresAtMs: 10,
 };
 const USE = { secretSha256: "x", host: "vm1", atMs: 5, observedAddress: "192.0.2.1" };
 const hostOf = (token: TokenRecord, use: TokenUse, before: HostRecord | undefined) =>
@@ -16,7 +21,8 @@ test("a host that joins again keeps its grants and pinned address, unless the ne
   const more = { ...TOKEN, serviceAccounts: ["default/b"], addresses: [] };
   expect(hostOf(more, USE, first.value)).toMatchObject({
     value: {
-      ...{ serviceAccounts: ["default/a", "default/b"], addresses: ["10.0.0.7"] },
+      serviceAccounts: ["default/a", "default/b"],
+      addresses: ["10.0.0.7"],
       areAddressesPinned: true,
     },
   });

@@ -21,15 +21,25 @@ beforeAll(async () => {
 afterAll(() => mesh.close());
 
 const workload = (name: string, uid: number) => ({
-  ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata: { name } },
+  apiVersion: "ironmesh.dev/v1",
+  kind: "Workload",
+  metadata: { name },
   spec: { hosts: ["db"], serviceAccount: name, process: { uid } },
 });
 let uid = 2_000;
 const start = (name: string, withinMs = 60_000, more: object = {}) =>
   mesh.request<StepView>("POST", "/v1/adoption/steps", {
-    ...{ host: "db", workload: { namespace: "default", name, serviceAccount: name } },
-    ...{ services: [], ports: [], hasUdp: false, isNewCaller: true, routes: [], remove: [] },
-    ...{ withinMs, watchMs: 1_000, ignoresTraffic: false },
+    host: "db",
+    workload: { namespace: "default", name, serviceAccount: name },
+    services: [],
+    ports: [],
+    hasUdp: false,
+    isNewCaller: true,
+    routes: [],
+    remove: [],
+    withinMs,
+    watchMs: 1_000,
+    ignoresTraffic: false,
     probes: [{ host: "web", port: 80 }],
     put: [workload(name, uid++)],
     ...more,
@@ -96,8 +106,10 @@ test("a new policy undoes the pending step, so that agents store the policy", as
   await watching("paused");
   await mesh.apply([
     {
-      ...{ apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" },
-      ...{ metadata: { name: "lockdown" }, spec: { action: "DENY", rules: [{}] } },
+      apiVersion: "security.istio.io/v1",
+      kind: "AuthorizationPolicy",
+      metadata: { name: "lockdown" },
+      spec: { action: "DENY", rules: [{}] },
     },
   ]);
   expect(await latest()).toMatchObject({
@@ -112,8 +124,10 @@ const undo = (id: string) => mesh.request("POST", `/v1/adoption/steps/${id}`, { 
 test("unrelated changes and a jump of the server's clock leave the step pending", async () => {
   const id = await watching("steady");
   const policy = (namespace: string, spec: object) => ({
-    ...{ apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" },
-    ...{ metadata: { name: "unrelated", namespace }, spec },
+    apiVersion: "security.istio.io/v1",
+    kind: "AuthorizationPolicy",
+    metadata: { name: "unrelated", namespace },
+    spec,
   });
   await mesh.apply([
     ...[policy("shop", {}), policy("default", { selector: { matchLabels: { app: "else" } } })],
@@ -182,12 +196,19 @@ test("a host's observation is filed under its own name, without other hosts' add
   const base = { from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
   const call = { protocol: "tcp", port: 5432, count: 1 };
   await mesh.requestAs("db", "PUT", "/v1/observation", {
-    ...{ ...base, host: "db", addresses: ["10.0.0.1"], opened: [] },
+    ...base,
+    host: "db",
+    addresses: ["10.0.0.1"],
+    opened: [],
     listeners: [{ protocol: "tcp", port: 5432, addresses: ["::"], uid: 9, program: "postgres" }],
     received: [{ ...call, from: "10.0.0.2" }],
   });
   await mesh.requestAs("other", "PUT", "/v1/observation", {
-    ...{ ...base, host: "web", addresses: ["10.0.0.2"], listeners: [], received: [] },
+    ...base,
+    host: "web",
+    addresses: ["10.0.0.2"],
+    listeners: [],
+    received: [],
     opened: [{ ...call, uid: 7, user: "thief", to: "10.0.0.1" }],
   });
   const { observed, yaml } = (await mesh.request<ProposalView>("GET", "/v1/adoption/proposal"))
@@ -204,8 +225,11 @@ test("a proposal flags an account that the mesh uses, and avoids the name of a d
   ]);
   await mesh.restart();
   await mesh.requestAs("other", "PUT", "/v1/observation", {
-    ...{ from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" },
-    ...{ host: "other", addresses: ["10.0.0.3"], opened: [] },
+    from: "2026-12-24T13:00:00.000Z",
+    until: "2026-12-24T14:00:00.000Z",
+    host: "other",
+    addresses: ["10.0.0.3"],
+    opened: [],
     listeners: [
       { protocol: "tcp", port: 81, addresses: ["::"], uid: 7, user: "first", program: "billing" },
     ],

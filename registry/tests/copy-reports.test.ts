@@ -35,7 +35,9 @@ beforeEach(async () => {
   stateDir = mkdtempSync(join(tmpdir(), "ironmesh-copy-reports-"));
   registry = await startRegistry(
     {
-      ...{ stateDir, trustDomain: "mesh.test", advertise: ["127.0.0.1"] },
+      stateDir,
+      trustDomain: "mesh.test",
+      advertise: ["127.0.0.1"],
       listen: { address: "127.0.0.1", port: 0 },
     },
     { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },

@@ -17,8 +17,10 @@ test("addresses that appear after the server's start are in tokens at once, and 
   let addresses: readonly string[] = [];
   const registry = await startRegistry(
     {
-      ...{ stateDir, listen: { address: "127.0.0.1", port: 0 } },
-      ...{ advertise: [], trustDomain: "mesh.test" },
+      stateDir,
+      listen: { address: "127.0.0.1", port: 0 },
+      advertise: [],
+      trustDomain: "mesh.test",
     },
     { clock: systemClock(), timers, log: SILENT_LOG, hostAddresses: () => addresses },
   );

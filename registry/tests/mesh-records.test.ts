@@ -70,7 +70,9 @@ test("a frozen agent does not block the other agents' reports", async () => {
 
 function recordingOf(digit: string, reporter: "source" | "destination", atMs: number): Recording {
   const end = (namespace: string, workload: string) => ({
-    ...{ namespace, workload, identity: identityOf(`${namespace}/${workload}`) },
+    namespace,
+    workload,
+    identity: identityOf(`${namespace}/${workload}`),
   });
   const node = {
     id: "service/pay.bank.mesh",
@@ -79,7 +81,9 @@ function recordingOf(digit: string, reporter: "source" | "destination", atMs: nu
     kind: "service",
   } as const;
   const facts = {
-    ...{ reporter, source: end("shop", "cart"), destination: end("bank", "pay") },
+    reporter,
+    source: end("shop", "cart"),
+    destination: end("bank", "pay"),
     ...({ service: "pay.bank.mesh", protocol: "http", security: "mutual_tls" } as const),
   };
   const call = {
@@ -94,9 +98,15 @@ function recordingOf(digit: string, reporter: "source" | "destination", atMs: nu
   const host = reporter === "source" ? "vm1" : "vm2";
   const calls = [{ ...call, protocol: "http" as const }];
   return {
-    ...{ id: digit.repeat(16), startedAtMs: atMs, lastRedAtMs: atMs },
+    id: digit.repeat(16),
+    startedAtMs: atMs,
+    lastRedAtMs: atMs,
     edge: {
-      ...{ id: "cart>pay", source: node, destination: node, problem: "fails", severity: 2 },
+      id: "cart>pay",
+      source: node,
+      destination: node,
+      problem: "fails",
+      severity: 2,
       ...({ protocol: "http", health: "failing" } as const),
     },
     witnesses: [{ host, facts, calls, error: undefined, queriedAtMs: 0, isDue: false }],
@@ -182,8 +192,10 @@ test("a frozen agent does not block the other denials of its server", async () =
     link.clock.pass(AGENTS_WITHIN_MS);
   }
   expect(await pending).toMatchObject({
-    ...{ refusals: [{ host: "vm2" }], gaps: [{ host: "vm1" }] },
-    ...{ hostsResponded: 1, missing: [] },
+    refusals: [{ host: "vm2" }],
+    gaps: [{ host: "vm1" }],
+    hostsResponded: 1,
+    missing: [],
   });
 });
 

@@ -20,10 +20,13 @@ import { trafficShareOf, windowShape } from "../traffic/traffic-share.ts";
 const workload = (name: string, hosts: readonly string[]) => ({
   revision: 1,
   document: {
-    ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload" },
+    apiVersion: "ironmesh.dev/v1",
+    kind: "Workload",
     metadata: { name, namespace: "default" },
     spec: {
-      ...{ hosts, serviceAccount: name, process: { user: name } },
+      hosts,
+      serviceAccount: name,
+      process: { user: name },
       services: [{ name, ports: [{ port: 80 }] }],
     },
   },
@@ -32,14 +35,22 @@ const facts = new MeshIndex(
   {
     resources: [workload("web", ["vm1", "vm2"]), workload("shop", ["vm3"])],
     hosts: ["vm1", "vm2", "vm3"].map((name) => ({
-      ...{ name, serviceAccounts: ["default/web", "default/shop"], addresses: [] },
-      ...{ areAddressesPinned: false, joinedAtMs: 0, memberSinceMs: 0 },
+      name,
+      serviceAccounts: ["default/web", "default/shop"],
+      addresses: [],
+      areAddressesPinned: false,
+      joinedAtMs: 0,
+      memberSinceMs: 0,
     })),
   },
   {
     services: ["web", "shop"].map((name) => ({
-      ...{ host: `${name}.default.mesh`, name, namespace: "default" },
-      ...{ vip4: "", vip6: "", ports: [] },
+      host: `${name}.default.mesh`,
+      name,
+      namespace: "default",
+      vip4: "",
+      vip6: "",
+      ports: [],
     })),
     endpoints: new Map(),
   },
@@ -246,7 +257,9 @@ test("a reader that exhausts the query limit leaves no gap in the series", async
 
 test("a host with many large edges does not push other hosts out of a response", () => {
   const edgeOf = (host: string, fields: number) => ({
-    ...{ host, facts: { padding: "x".repeat(4_000) }, failedResponsesSince: () => [] },
+    host,
+    facts: { padding: "x".repeat(4_000) },
+    failedResponsesSince: () => [],
     sum: (into: Float64Array) => into.fill(1, 0, fields),
   });
   const records = [...Array(EDGES_PER_HOST_MAX).fill(edgeOf("vm1", FIELDS)), edgeOf("vm2", 1)];

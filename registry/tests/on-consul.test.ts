@@ -233,7 +233,9 @@ test("both servers see a rollout's requests of all agents, and one of them takes
   ];
   const spec = { from: { host: "old.example" }, to: { host: "new.example" }, steps: [10, 50] };
   const rollout = {
-    ...{ apiVersion: "ironmesh.dev/v1", kind: "Rollout", metadata: { name: "shop" } },
+    apiVersion: "ironmesh.dev/v1",
+    kind: "Rollout",
+    metadata: { name: "shop" },
     spec: { ...spec, stepDuration: "1s" },
   };
   await operate(first, "POST", "/v1/apply?force=1", { documents: [rollout] });
@@ -294,7 +296,11 @@ test("a server learns which hosts have sessions with other servers, excluding it
   const client = new ConsulClient({ url: consul.url });
   const [clock, timers] = [systemClock(), systemTimers()];
   const link = publishToConsul(PREFIX_DEFAULT, {
-    ...{ consul: client, clock, timers, random: new SeededRandom(1), log: SILENT_LOG },
+    consul: client,
+    clock,
+    timers,
+    random: new SeededRandom(1),
+    log: SILENT_LOG,
     services: () => [],
     endpointsOf: () => [],
     version: () => "1",

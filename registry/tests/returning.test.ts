@@ -34,7 +34,10 @@ async function serve(more: Partial<RegistryConfig> = {}): Promise<void> {
   const clock = systemClock();
   registry = await startRegistry(
     {
-      ...{ stateDir: directory, trustDomain: TRUST_DOMAIN, advertise: ["127.0.0.1"], ...more },
+      stateDir: directory,
+      trustDomain: TRUST_DOMAIN,
+      advertise: ["127.0.0.1"],
+      ...more,
       listen: { address: "127.0.0.1", port: 0 },
     },
     {
@@ -59,22 +62,30 @@ afterEach(async () => {
 /** Stores hosts that joined a month ago. Call it before the server starts. */
 async function withMembers(...names: readonly string[]): Promise<void> {
   const store = new SqliteStore({
-    ...{ path: join(directory, "store.sqlite"), epoch: 1, replaceEpoch: false },
+    path: join(directory, "store.sqlite"),
+    epoch: 1,
+    replaceEpoch: false,
   });
   const joinedAtMs = Date.now() - 30 * DAY_MS;
   const { version } = await store.position();
   await store.commit({
-    ...{ expectVersion: version, put: [], remove: [], removeHosts: [], putAllocations: [] },
-    ...{
-      putDiscovered: [],
-      removeDiscovered: [],
-      user: "test",
-      actions: ["join"],
-      atMs: joinedAtMs,
-    },
+    expectVersion: version,
+    put: [],
+    remove: [],
+    removeHosts: [],
+    putAllocations: [],
+    putDiscovered: [],
+    removeDiscovered: [],
+    user: "test",
+    actions: ["join"],
+    atMs: joinedAtMs,
     putHosts: names.map((name) => ({
-      ...{ name, serviceAccounts: ["default/web"], addresses: [], areAddressesPinned: false },
-      ...{ joinedAtMs, memberSinceMs: joinedAtMs },
+      name,
+      serviceAccounts: ["default/web"],
+      addresses: [],
+      areAddressesPinned: false,
+      joinedAtMs,
+      memberSinceMs: joinedAtMs,
     })),
   });
   await store.close();
@@ -130,10 +141,12 @@ test("a host that was off for days renews its own certificate first, then its wo
   expect(JSON.stringify(audit.body)).toContain("vm1 came back");
   // Once the new certificate has been used, the expired one and all older ones are denied.
   expect(await renew(expired, VM1)).toMatchObject({
-    ...{ status: 401, said: expect.stringContaining("newer certificates") },
+    status: 401,
+    said: expect.stringContaining("newer certificates"),
   });
   expect(await renew(await certificateOf(VM1, 5), VM1)).toMatchObject({
-    ...{ status: 401, said: expect.stringContaining("earlier host") },
+    status: 401,
+    said: expect.stringContaining("earlier host"),
   });
   // An expired certificate cannot open a session.
   const session = new TestAgent(registry, expired);
@@ -149,18 +162,21 @@ test("an expired certificate that is forged, a workload's, too old or a removed 
   const forged = await certificateOf(VM1, 4, elsewhere); // TLS reports it as expired, not as untrusted.
   rmSync(elsewhere, { recursive: true });
   expect(await renew(forged, VM1)).toMatchObject({
-    ...{ status: 401, said: expect.stringMatching(/untrusted_issuer|bad_signature/) },
+    status: 401,
+    said: expect.stringMatching(/untrusted_issuer|bad_signature/),
   });
   expect(await renew(await certificateOf(WEB, 4), VM1)).toMatchObject({ status: 401 });
   expect(await renew(await certificateOf(VM1, 9), VM1)).toMatchObject({
-    ...{ status: 401, said: expect.stringContaining("too long ago") },
+    status: 401,
+    said: expect.stringContaining("too long ago"),
   });
   const expired = await certificateOf(VM1, 3);
   const vm2 = hostIdentity(TRUST_DOMAIN, "vm2");
   expect(await renew(expired, vm2)).toMatchObject({ status: 403 });
   await apiRequest(registry, "DELETE", "/v1/hosts/vm1", undefined, { operator });
   expect(await renew(expired, VM1)).toMatchObject({
-    ...{ status: 401, said: expect.stringContaining("not a member") },
+    status: 401,
+    said: expect.stringContaining("not a member"),
   });
 });
 

@@ -173,7 +173,8 @@ test("an admin takes a gateway's host from a writer's route only by force", asyn
   const port = { number: 80, name: "http", protocol: "HTTP" };
   const gateway = (host: string) => made("Gateway", "edge", { servers: [{ port, hosts: [host] }] });
   const route = made("VirtualService", "shop", {
-    ...{ hosts: ["a.example.com"], gateways: ["edge/door"] },
+    hosts: ["a.example.com"],
+    gateways: ["edge/door"],
     http: [{ route: [{ destination: { host: "web.shop.mesh" } }] }],
   });
   await mesh.request("POST", "/v1/apply", gateway("shop/a.example.com"));
@@ -228,7 +229,9 @@ test("a writer cannot take more than half of an agent's shared counters", async 
   const many = <T>(length: number, one: (i: number) => T): T[] =>
     Array.from({ length }, (_, i) => one(i));
   const made = (kind: string, spec: object, apiVersion = "networking.istio.io/v1") => ({
-    ...{ apiVersion, kind, spec },
+    apiVersion,
+    kind,
+    spec,
     metadata: { name: "db", namespace: "shop" },
   });
   const host = "db.example.com";
@@ -236,7 +239,8 @@ test("a writer cannot take more than half of an agent's shared counters", async 
   await mesh.apply([
     made("Workload", { hosts: ["vm-1"], serviceAccount: "db", process }, "ironmesh.dev/v1"),
     made("ServiceEntry", {
-      ...{ hosts: [host], resolution: "STATIC" },
+      hosts: [host],
+      resolution: "STATIC",
       ports: [{ number: 80, name: "http", protocol: "HTTP" }],
       endpoints: many(250, (i) => ({ address: `10.0.0.${i + 1}` })),
     }),
@@ -244,14 +248,16 @@ test("a writer cannot take more than half of an agent's shared counters", async 
   // Each outlier policy has counters of its own for each endpoint.
   const documentsOf = (count: number) => [
     made("DestinationRule", {
-      ...{ host, exportTo: ["."] },
+      host,
+      exportTo: ["."],
       subsets: many(count, (i) => ({
         name: `s${i}`,
         trafficPolicy: { outlierDetection: { consecutive5xxErrors: i + 1 } },
       })),
     }),
     made("VirtualService", {
-      ...{ hosts: [host], exportTo: ["."] },
+      hosts: [host],
+      exportTo: ["."],
       http: many(count, (i) => ({
         match: [{ uri: { exact: `/${i}` } }],
         route: [{ destination: { host, subset: `s${i}` } }],

@@ -39,7 +39,8 @@ const mesos = (addresses: readonly string[]) => ({
   name: "mesos",
   mesos: {
     addresses: addresses.map((one) => `http://${one}`),
-    ...{ credentialFile: write("credential", "mesh:secret\n"), healthInterval: "50ms" },
+    credentialFile: write("credential", "mesh:secret\n"),
+    healthInterval: "50ms",
   },
 });
 const FILE = { name: "legacy", namespace: "old", file: { path: `${directory}/services.yaml` } };
@@ -48,7 +49,9 @@ async function restart(file: object): Promise<void> {
   await registry?.close();
   registry = await startRegistry(
     {
-      ...{ stateDir: `${directory}/state`, advertise: ["127.0.0.1"], trustDomain: "mesh.test" },
+      stateDir: `${directory}/state`,
+      advertise: ["127.0.0.1"],
+      trustDomain: "mesh.test",
       listen: { address: "127.0.0.1", port: 0 },
       sources: await readSources(write("sources.yaml", JSON.stringify(file))),
     },

@@ -23,17 +23,28 @@ const hostOf = (name: string): string => `${name}.default.mesh`;
 
 function factsOf(names: readonly string[]): MeshIndex {
   const spec = {
-    ...{ hosts: ["vm2"], serviceAccount: "shop", process: { user: "nobody" } },
+    hosts: ["vm2"],
+    serviceAccount: "shop",
+    process: { user: "nobody" },
     services: [{ name: "shop", ports: [{ port: 80 }] }],
   };
   const metadata = { name: "shop", namespace: "default" };
   const document = { apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata, spec };
   const hosts = HOSTS.map((name) => ({
-    ...{ name, serviceAccounts: ["default/shop"], addresses: [] },
-    ...{ areAddressesPinned: false, joinedAtMs: 0, memberSinceMs: 0 },
+    name,
+    serviceAccounts: ["default/shop"],
+    addresses: [],
+    areAddressesPinned: false,
+    joinedAtMs: 0,
+    memberSinceMs: 0,
   }));
   const services = names.map((name) => ({
-    ...{ host: hostOf(name), name, namespace: "default", vip4: "", vip6: "", ports: [] },
+    host: hostOf(name),
+    name,
+    namespace: "default",
+    vip4: "",
+    vip6: "",
+    ports: [],
   }));
   const state = { resources: [{ document, revision: 1 }], hosts };
   return new MeshIndex(state, { services, endpoints: new Map() }, TRUST_DOMAIN);

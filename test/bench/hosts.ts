@@ -23,8 +23,10 @@ export const SITE: Site = { a: "a", b: "b" };
 /** The site for the mesh of an older executable, for comparison. */
 export const OLD_SITE: Site = { a: "olda", b: "oldb" };
 const ADDRESSES: { readonly [host: string]: string } = {
-  ...{ [SITE.a]: "10.78.1.1", [SITE.b]: "10.78.1.2" },
-  ...{ [OLD_SITE.a]: "10.78.2.1", [OLD_SITE.b]: "10.78.2.2" },
+  [SITE.a]: "10.78.1.1",
+  [SITE.b]: "10.78.1.2",
+  [OLD_SITE.a]: "10.78.2.1",
+  [OLD_SITE.b]: "10.78.2.2",
 };
 export const addressOf = (host: string): string => ADDRESSES[host] ?? "";
 const PREFIX = "im-bench-";

@@ -6,7 +6,12 @@ import { openBrowser } from "../support/telemetry/browser.ts";
 
 const DAY = { from: "2026-12-23T14:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
 const listener = (user: string, program: string, port: number, more: object = {}) => ({
-  ...{ protocol: "tcp", port, addresses: ["0.0.0.0"], uid: port, user, program },
+  protocol: "tcp",
+  port,
+  addresses: ["0.0.0.0"],
+  uid: port,
+  user,
+  program,
   ...more,
 });
 const call = (port: number, from: string, count: number) => ({
@@ -17,7 +22,10 @@ const call = (port: number, from: string, count: number) => ({
 });
 
 const DB = {
-  ...{ ...DAY, host: "db1", addresses: ["10.0.0.2"], opened: [] },
+  ...DAY,
+  host: "db1",
+  addresses: ["10.0.0.2"],
+  opened: [],
   listeners: [
     listener("postgres", "postgres", 5432, {
       unit: "postgresql.service",
@@ -29,7 +37,9 @@ const DB = {
   received: [call(5432, "10.0.0.1", 8_213), call(5432, "10.0.7.40", 1), call(22, "10.0.7.1", 4)],
 };
 const WEB = {
-  ...{ ...DAY, host: "web1", addresses: ["10.0.0.1"] },
+  ...DAY,
+  host: "web1",
+  addresses: ["10.0.0.1"],
   listeners: [listener("www-data", "apache2", 80, { openings: { http: 17_280 } })],
   received: [call(80, "10.0.0.250", 17_280)],
   opened: [

@@ -148,8 +148,12 @@ function commitContract(): void {
 
   test("removing a host frees its name for another token and keeps the other hosts", async () => {
     const host = (name: string) => ({
-      ...{ name, serviceAccounts: [], addresses: ["10.0.0.7"] },
-      ...{ areAddressesPinned: false, joinedAtMs: 1, memberSinceMs: 1 },
+      name,
+      serviceAccounts: [],
+      addresses: ["10.0.0.7"],
+      areAddressesPinned: false,
+      joinedAtMs: 1,
+      memberSinceMs: 1,
     });
     await store.commit(change(0, { putHosts: [host("vm-1"), host("vm-2")] }));
     await store.commit(change(1, { removeHosts: ["vm-1", "vm-3"] }));
@@ -175,8 +179,15 @@ function commitContract(): void {
     // Each source has rows of its own, also for the same name.
     const ofMesos = { ...web(82), source: "mesos", namespace: "shop" };
     const task = {
-      ...{ source: "mesos", id: "f/1", node: "a", address: "10.0.0.1", isReady: true },
-      ...{ facts: {}, labels: {}, ports: [], cgroups: [] },
+      source: "mesos",
+      id: "f/1",
+      node: "a",
+      address: "10.0.0.1",
+      isReady: true,
+      facts: {},
+      labels: {},
+      ports: [],
+      cgroups: [],
     };
     await store.commit(change(3, { putDiscovered: [ofMesos], putTasks: [task], actions: [] }));
     expect(await store.state()).toMatchObject({ discovered: [ofMesos, web(81)], tasks: [task] });
@@ -274,8 +285,13 @@ function accessContract(): void {
     expiresAtMs: 8,
   });
   const changed = (parts: Partial<AccessChange> = {}): AccessChange => ({
-    ...{ putOperators: [], removeOperators: [], removeTokens: [] },
-    ...{ user: "ann", actions: [], atMs: 1000, ...parts },
+    putOperators: [],
+    removeOperators: [],
+    removeTokens: [],
+    user: "ann",
+    actions: [],
+    atMs: 1000,
+    ...parts,
   });
 
   test("operators are stored, replaced and removed, and only an audited change raises the version", async () => {
@@ -436,7 +452,9 @@ function groupTokenContract(): void {
   const settings = { labels: { role: "web" }, removeAfterMs: 60_000 };
   const token: TokenRecord = { ...TOKEN, ...settings, secretSha256: "99", host: "web-*", group };
   const useAs = (host: string, request = host) => ({
-    ...{ ...use, secretSha256: "99", host },
+    ...use,
+    secretSha256: "99",
+    host,
     requestSha256: createHash("sha256").update(request).digest("hex"),
   });
   const outcome = async (one: TokenUse): Promise<string> => {
@@ -502,8 +520,12 @@ function groupTokenContract(): void {
     await store.addToken({ ...TOKEN, host: "web-1" });
     await store.useToken({ ...use, host: "web-1", atMs: 9_000 });
     expect(await store.host("web-1")).toEqual({
-      ...{ name: "web-1", serviceAccounts: ["default/reviews"], addresses: ["10.0.0.7"] },
-      ...{ areAddressesPinned: false, joinedAtMs: 9_000, memberSinceMs: memberSince(9_000) },
+      name: "web-1",
+      serviceAccounts: ["default/reviews"],
+      addresses: ["10.0.0.7"],
+      areAddressesPinned: false,
+      joinedAtMs: 9_000,
+      memberSinceMs: memberSince(9_000),
     });
   });
 }

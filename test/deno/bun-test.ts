@@ -21,7 +21,13 @@ interface Scope {
 }
 
 const scopeOf = (name: string, parent?: Scope): Scope => ({
-  ...{ name, parent, beforeAll: [], afterAll: [], beforeEach: [], afterEach: [], cases: [] },
+  name,
+  parent,
+  beforeAll: [],
+  afterAll: [],
+  beforeEach: [],
+  afterEach: [],
+  cases: [],
 });
 /** The current file's suite, until `takeSuite` returns it. */
 let root = scopeOf("");

@@ -17,8 +17,10 @@ export const PORTS = [80, 443, 7000];
 export const NAMESPACES = ["default", "shop"];
 const PROTOCOLS: Record<number, string> = { 80: "HTTP", 443: "TLS", 7000: "TCP" };
 const GROUPS: Record<string, string> = {
-  ...{ Workload: "ironmesh.dev/v1", Rollout: "ironmesh.dev/v1" },
-  ...{ PeerAuthentication: "security.istio.io/v1", AuthorizationPolicy: "security.istio.io/v1" },
+  Workload: "ironmesh.dev/v1",
+  Rollout: "ironmesh.dev/v1",
+  PeerAuthentication: "security.istio.io/v1",
+  AuthorizationPolicy: "security.istio.io/v1",
   HTTPRoute: "gateway.networking.k8s.io/v1",
 };
 
@@ -118,8 +120,13 @@ export class ChangingMesh {
     const endpoints = Array.from({ length: this.#pick(0, 1, 2, 3) }, (): CatalogEndpoint => {
       const at = this.#pick(...ADDRESSES.keys());
       return {
-        ...{ address: ADDRESSES[at] ?? "", host: `vm-${at}`, workload: name, namespace, weight: 1 },
-        ...{ serviceAccount: this.#pick("app", name), hasAgent: !this.#rarely(true) },
+        address: ADDRESSES[at] ?? "",
+        host: `vm-${at}`,
+        workload: name,
+        namespace,
+        weight: 1,
+        serviceAccount: this.#pick("app", name),
+        hasAgent: !this.#rarely(true),
         labels: { app: name, version: this.#pick("v1", "v2") },
         ports: PORTS.map((port) => ({ port, targetPort: port })),
         ...this.#rarely({ otherAddresses: [this.#pick(...ADDRESSES)] }),
@@ -177,7 +184,9 @@ export class ChangingMesh {
     const ports = [{ port: 80, targetPort: 8000 + number, protocol: "HTTP" }];
     const isKnown = number < 3 && this.#bodies.has(`2 ${service}.default.mesh`);
     const spec = {
-      ...{ hosts: [HOST], serviceAccount: "app", process: { uid: 1_000 + number } },
+      hosts: [HOST],
+      serviceAccount: "app",
+      process: { uid: 1_000 + number },
       ...(this.#rarely({ process: { agent: true } }) ??
         (isKnown ? { services: [{ name: service, ports }] } : {})),
     };

@@ -29,8 +29,11 @@ const root = mkdtempSync(`${tmpdir()}/ironmesh-parts-`);
 afterAll(() => rmSync(root, { recursive: true }));
 
 const NO_DISK: SnapshotStore = {
-  ...{ save: async () => {}, append: async () => true, loadPorts: async () => [] },
-  ...{ loadCompiled: async () => undefined, loadSources: async () => undefined },
+  save: async () => {},
+  append: async () => true,
+  loadPorts: async () => [],
+  loadCompiled: async () => undefined,
+  loadSources: async () => undefined,
 };
 const diskAt = (stateDir: string, build = "now") =>
   new DiskSnapshotStore({ stateDir, build }, { log: SILENT_LOG });
@@ -44,8 +47,12 @@ class Host {
     // Few slots, so that they get reused.
     const config = { host: HOST, slotFirst: 0, slotCapacity: 3_000, packsFromServices };
     this.plane = new ConfigApplier(config, {
-      ...{ store, log: SILENT_LOG, hostAddresses: () => ADDRESSES.slice(0, 1) },
-      ...{ threadCompiler: apart, clearSlots() {}, onSnapshot() {} },
+      store,
+      log: SILENT_LOG,
+      hostAddresses: () => ADDRESSES.slice(0, 1),
+      threadCompiler: apart,
+      clearSlots() {},
+      onSnapshot() {},
       steps: { evaluate: async () => "pending", update() {} },
       compile: (input) => {
         this.compiled.push(input.services.length);
@@ -214,8 +221,14 @@ fullTierTest()(
 function unitsAt(version: number, ...more: readonly ConfigUnit[]): readonly ConfigUnit[] {
   const first = new ChangingMesh(3).units;
   const endpoint = {
-    ...{ address: `10.1.0.${version}`, host: "far", workload: "n", namespace: "default" },
-    ...{ serviceAccount: "n", labels: {}, weight: 1, ports: [{ port: 80, targetPort: 80 }] },
+    address: `10.1.0.${version}`,
+    host: "far",
+    workload: "n",
+    namespace: "default",
+    serviceAccount: "n",
+    labels: {},
+    weight: 1,
+    ports: [{ port: 80, targetPort: 80 }],
   };
   const endpoints = [{ ...endpoint, hasAgent: true }];
   const last = unitOf({ is: "endpoints", service: "n.default.mesh", endpoints });

@@ -32,7 +32,9 @@ export const REFERRING: readonly ConfigUnit[] = [
     rules: to("h"),
   }),
   resource(ISTIO, "ServiceEntry", "default", {
-    ...{ hosts: ["db.example"], resolution: "STATIC", workloadSelector: { labels: { app: "i" } } },
+    hosts: ["db.example"],
+    resolution: "STATIC",
+    workloadSelector: { labels: { app: "i" } },
     ports: [{ number: 80, name: "http", protocol: "HTTP" }],
   }),
   resource(ISTIO, "WorkloadEntry", "default", { address: "10.2.0.1", labels: { app: "i" } }),

@@ -24,7 +24,10 @@ for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
     (callers[user] as Actor).send<string>({ act: "exchange", name, text });
   const call = (user: string, port: number, from: number | undefined = PORT): Promise<string> =>
     (callers[user] as Actor).send<string>({
-      ...{ act: "hold", name: `${port}`, address: PEER.ip, port },
+      act: "hold",
+      name: `${port}`,
+      address: PEER.ip,
+      port,
       ...(from === undefined ? {} : { from }),
     });
 

@@ -310,8 +310,10 @@ function suite(backend: Backend): void {
 async function useAgain(agent: Actor, unmanaged: Actor): Promise<string> {
   const port = 9_300;
   const again = unmanaged.send<string>({
-    ...{ act: "useAgain", port },
-    ...{ address: HOST.ip6, to: "2001:db8:5::5" },
+    act: "useAgain",
+    port,
+    address: HOST.ip6,
+    to: "2001:db8:5::5",
   });
   const call = { act: "callAppByTcp", address: HOST.ip6, port, from: "2001:db8:7::7" };
   expect(

@@ -24,14 +24,19 @@ function workload(name: string, selector: ProcessSelector, outboundPort: number)
   return { name, namespace: "default", selector, outboundPort, ports } as never;
 }
 const snapshot: Snapshot = {
-  ...{ epoch: 1, version: 1, trustDomain: "mesh.test", outboundPolicy: "allow_any" },
+  epoch: 1,
+  version: 1,
+  trustDomain: "mesh.test",
+  outboundPolicy: "allow_any",
   host: { name: "vm1", identity: "", addresses: [HOST.ip] },
   workloads: [
     workload("reviews", { is: "uid", uid: REVIEWS_UID }, 15_101),
     workload("batch", { is: "slice", slice: SLICE }, 15_102),
     workload("late", { is: "user", user: USER }, 15_103),
   ],
-  ...{ services: [], clusters: [], endpoints: [] },
+  services: [],
+  clusters: [],
+  endpoints: [],
 };
 
 const root = cgroupRoot();
@@ -60,15 +65,18 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
       {
         // Uses iptables, which lets the kernel resolve cgroups. nft would search for them where `ip
         // netns exec` hides them.
-        ...{ backend: "iptables", mode: "declared", agentUid: AGENT_UID, hasIpv6: true },
-        ...{
-          hostListenerPort: 15_001,
-          inboundPort: 15_006,
-          containerPort: 15_007,
-          meshPort: 15_008,
-          dnsPort: 15_053,
-        },
-        ...{ resolvers: [], exclusions: { uids: [], cidrs: [], ports: [] }, sshPorts: [] },
+        backend: "iptables",
+        mode: "declared",
+        agentUid: AGENT_UID,
+        hasIpv6: true,
+        hostListenerPort: 15_001,
+        inboundPort: 15_006,
+        containerPort: 15_007,
+        meshPort: 15_008,
+        dnsPort: 15_053,
+        resolvers: [],
+        exclusions: { uids: [], cidrs: [], ports: [] },
+        sshPorts: [],
         guardPipe: lab.guard.path,
       },
       {

@@ -250,7 +250,8 @@ function suite(backend: Backend): void {
           name: "default/all",
           outboundPort: 15_101,
           owner: { is: "uid", uid: REVIEWS_UID },
-          ...{ appPorts: [APP_PORT], udpPorts: [5_140] },
+          appPorts: [APP_PORT],
+          udpPorts: [5_140],
         },
       ],
     });

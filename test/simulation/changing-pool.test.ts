@@ -37,7 +37,9 @@ class LoneMember {
     this.swim = new Swim(
       { name: SELF },
       {
-        ...{ clock, random, randomBytes },
+        clock,
+        random,
+        randomBytes,
         timers: { after: (ms, task) => this.#after(ms, task) },
         keyring: Object.assign(new Keyring([], randomBytes), { seal: same, open: same }),
         heartbeats: {

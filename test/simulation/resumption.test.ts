@@ -115,7 +115,9 @@ test("upgrades and restarts of either or both agents lose no byte and no connect
     const { outcomes, mesh } = run(seed, false);
     const { leftovers, hosts } = mesh;
     expect({ seed, outcomes, leftovers, lost: hosts.flatMap(({ lost }) => lost) }).toEqual({
-      ...{ seed, leftovers: 0, lost: [] },
+      seed,
+      leftovers: 0,
+      lost: [],
       outcomes: outcomes.map(() => "whole"),
     });
     resumed += mesh.caller.resumed;

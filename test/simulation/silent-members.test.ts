@@ -74,7 +74,9 @@ test("with 10,000 members, declaring a recently returned host dead is delayed by
     nowMs: () => clock.nowMs(),
     awakeMs: () => clock.nowMs(),
     after: (ms, task) => clock.after(ms, task),
-    ...{ verify() {}, ping() {}, pingByStream() {} },
+    verify() {},
+    ping() {},
+    pingByStream() {},
     probeIndirectly(one) {
       for (const third of ["vm-1", "vm-2"]) one.recordIndirectResult(third, false);
     },

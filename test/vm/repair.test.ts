@@ -11,7 +11,9 @@ setDefaultTimeout(900_000); // the first hook may build the image
 const isHere = canBoot("repairs after other programs");
 
 const IMAGE = {
-  ...{ name: "firewalls", suite: "bookworm", packages: ["firewalld", "ufw"] },
+  name: "firewalls",
+  suite: "bookworm",
+  packages: ["firewalld", "ufw"],
   disabled: ["firewalld", "ufw", "nftables"],
 };
 const RESOURCES = `

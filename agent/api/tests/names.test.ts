@@ -49,7 +49,10 @@ test("the longest server name fits in a ClientHello", () => {
   const label = "a".repeat(63);
   expect(
     writeServerName({
-      ...{ port: 65535, service: label, workload: label, namespace: label },
+      port: 65535,
+      service: label,
+      workload: label,
+      namespace: label,
       host: hostLabel("h".repeat(200)),
     }).length,
   ).toBeLessThanOrEqual(250);

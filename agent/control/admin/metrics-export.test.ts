@@ -25,8 +25,12 @@ import { metricItems } from "../../protocol/otlp/metric-items.ts";
 import { MetricsExport, SWEEP_EVERY_MS } from "./metrics-export.ts";
 
 const STATUS = {
-  ...{ agentVersion: "1.2.3", server: { isConnected: true }, problems: [] },
-  ...{ openConnections: 0, workers: 1, threadsReplaced: 0 },
+  agentVersion: "1.2.3",
+  server: { isConnected: true },
+  problems: [],
+  openConnections: 0,
+  workers: 1,
+  threadsReplaced: 0,
 };
 
 function agent(cells = 8_192) {
@@ -37,7 +41,8 @@ function agent(cells = 8_192) {
   const metrics = new MetricsExport(
     { stateDir: "", metricsScrapers: [], outputCerts: undefined, connectionsMax: 1 },
     {
-      ...{ clock, timers: clock },
+      clock,
+      timers: clock,
       log: { ...SILENT_LOG, warn: (message) => void warnings.push(message) },
       random: new SeededRandom(1),
       encode: (...all) => Promise.resolve(metricItems(...all)),
@@ -58,7 +63,8 @@ function agent(cells = 8_192) {
     metrics.onSeries(one);
   });
   const view = {
-    ...{ memory: table.memory, series: [] as SeriesAnnouncement[] },
+    memory: table.memory,
+    series: [] as SeriesAnnouncement[],
     free: (dropped: DroppedSeries) => table.free(dropped),
   };
   const tables = [view];
@@ -69,7 +75,8 @@ function agent(cells = 8_192) {
     reporter: Traffic["reporter"] = "destination",
   ) =>
     new RequestFamily(table, {
-      ...{ reporter, security: "mutual_tls" },
+      reporter,
+      security: "mutual_tls",
       source: { ...UNKNOWN_PARTY, workload: from, namespace: "default" },
       destination: { ...UNKNOWN_PARTY, workload: to, namespace: "default" },
       service: { host: to, name: to, namespace: "default" },

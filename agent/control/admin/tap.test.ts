@@ -9,7 +9,10 @@ test("an operator that holds all taps yields to others, down to an equal share",
   const clock = new VirtualClock();
   const calls = { earlier: [], lines: [], skipped: 0, isLogged: false };
   const handler: TapHandler = new TapHandler({
-    ...{ clock, timers: clock, log: SILENT_LOG, unseenConnections: () => 0 },
+    clock,
+    timers: clock,
+    log: SILENT_LOG,
+    unseenConnections: () => 0,
     threads: () => [
       { send: (one) => void (one.type === "tap" && handler.onReply(one.requestId, calls)) },
     ],

@@ -9,7 +9,11 @@ import type { StepDeps } from "./step-run.ts";
 import { Steps } from "./steps.ts";
 
 const STEP = {
-  ...{ id: "1", host: "db", phase: "watching", withinMs: 60_000, probes: [] },
+  id: "1",
+  host: "db",
+  phase: "watching",
+  withinMs: 60_000,
+  probes: [],
   content: { resources: [], services: [] },
 } as unknown as PendingStep;
 
@@ -22,7 +26,10 @@ function caller(leftMs: number | undefined) {
   const beganMs = clock.nowMs();
   const fallBacksAtMs: number[] = [];
   const steps = new Steps({
-    ...{ host: "web", clock, timers: clock, log: { warn() {} } },
+    host: "web",
+    clock,
+    timers: clock,
+    log: { warn() {} },
     client: { post: async () => (leftMs === undefined ? err({}) : ok({ leftMs })) },
     fallBack: async () => fallBacksAtMs.push(clock.nowMs() - beganMs) > 0,
   } as unknown as StepDeps);
@@ -70,12 +77,17 @@ test("without a response, a caller counts the deadline from the step's preparati
 test("a probe targets the step's own app, not another program on the same port number", () => {
   const [FIRST, SECOND, APP, OTHER] = ["10.0.0.1", "10.0.0.2", 1_001, 1_002];
   const at = (address: string, uid: number): Listening => ({
-    ...{ isUdp: false, address, port: 80, uid, cgroup: undefined },
+    isUdp: false,
+    address,
+    port: 80,
+    uid,
+    cgroup: undefined,
   });
   const probed = (...sockets: readonly Listening[]) =>
     appAddressesOf(
       {
-        ...{ address: FIRST, ports: [{ port: 80, service: "app", kind: "http" }] },
+        address: FIRST,
+        ports: [{ port: 80, service: "app", kind: "http" }],
         content: { app: { process: { user: "app" } }, resources: [], services: [] },
       },
       { sockets, addresses: [FIRST, SECOND], owners: { uidOf: () => APP } },

@@ -12,7 +12,10 @@ test("the agent calls the server once from each address, and retries while the s
   const calls: string[] = [];
   let isUnreachable = true;
   const own = new OwnAddresses({
-    ...{ timers: clock, log: SILENT_LOG, hostAddresses: () => all, portConflicts: () => [] },
+    timers: clock,
+    log: SILENT_LOG,
+    hostAddresses: () => all,
+    portConflicts: () => [],
     clientFrom: (address) => ({
       post: async () => {
         calls.push(address);
@@ -37,7 +40,10 @@ test("a host with too many addresses reports only the first ones", async () => {
   const bodies: unknown[] = [];
   const post = async (_path: string, body: unknown) => ok(bodies.push(body));
   new OwnAddresses({
-    ...{ timers: clock, log: SILENT_LOG, hostAddresses: () => all, portConflicts: () => [] },
+    timers: clock,
+    log: SILENT_LOG,
+    hostAddresses: () => all,
+    portConflicts: () => [],
     clientFrom: () => ({ post }),
   }).start();
   clock.pass(POLL_INTERVAL_MS);

@@ -215,7 +215,8 @@ test("two concurrent versions are validated in order", async () => {
 
 test("an undo or a restart drops the pending step and keeps other changes made meanwhile", async () => {
   const step = {
-    ...{ host: "db", workload: { namespace: "default", name: "a", serviceAccount: "a" } },
+    host: "db",
+    workload: { namespace: "default", name: "a", serviceAccount: "a" },
     content: { resources: ["security.istio.io/AuthorizationPolicy/default/a"], services: ["a"] },
   } as unknown as PendingStep;
   const policy = (hash: string, name: string): ConfigUnit => {

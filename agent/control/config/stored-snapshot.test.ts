@@ -58,7 +58,10 @@ async function serve(build: string): Promise<void> {
 
 test("after an upgrade and a reboot, the redirect can still read the last good version", async () => {
   await writeHostState(stateDir, {
-    ...{ host: "vm-1", trustDomain: "mesh.test", servers: [], joinedAtMs: 0 },
+    host: "vm-1",
+    trustDomain: "mesh.test",
+    servers: [],
+    joinedAtMs: 0,
   });
   await serve("0.1.0+old");
   const directory = join(stateDir, "snapshot");

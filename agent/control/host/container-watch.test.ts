@@ -9,8 +9,15 @@ import { ContainerWatch } from "./container-watch.ts";
 
 const workloads = (...selectors: readonly ProcessSelector[]): Pick<Snapshot, "workloads"> => ({
   workloads: selectors.map((selector, i) => ({
-    ...{ name: `w${i}`, namespace: "default", identity: "", serviceAccount: "", labels: {} },
-    ...{ selector, outboundPort: 15_101 + i, ports: [], authorization: { deny: [], allow: [] } },
+    name: `w${i}`,
+    namespace: "default",
+    identity: "",
+    serviceAccount: "",
+    labels: {},
+    selector,
+    outboundPort: 15_101 + i,
+    ports: [],
+    authorization: { deny: [], allow: [] },
   })),
 });
 const JOBS = workloads({ is: "container", container: "jobs" }, { is: "uid", uid: 1 });

@@ -17,7 +17,8 @@ function world() {
       error: (text: string) => errors.push(text),
     } as unknown as Log,
     readResolvers: () => ({
-      ...{ listed: host.resolvers, ofResolved: host.ofResolved },
+      listed: host.resolvers,
+      ofResolved: host.ofResolved,
       searchDomains: ["corp.example"],
     }),
     hostAddresses: () => host.addresses,

@@ -11,17 +11,23 @@ function setUp(kernel: OwnNetwork[], containers: 0 | 1 = 0) {
   const clock = new VirtualClock();
   const updates: ContainerNames[] = [];
   const networks = new TaskNetworks({
-    ...{ timers: clock, read: () => kernel, cgroupOfContainer: () => undefined },
+    timers: clock,
+    read: () => kernel,
+    cgroupOfContainer: () => undefined,
     publish: (names) => updates.push(names),
   });
   networks.update({
     workloads: kernel.map((_, i) => ({
-      ...{ name: `w${i}`, namespace: "shop", identity: "", serviceAccount: "", labels: {} },
-      ...{ outboundPort: 15_101 + i, ports: [], authorization: { deny: [], allow: [] } },
-      ...{
-        selector: { is: "cgroups", cgroups: [`mesos/${i}`] } as const,
-        task: { containers: [`c${i}`].slice(0, containers) },
-      },
+      name: `w${i}`,
+      namespace: "shop",
+      identity: "",
+      serviceAccount: "",
+      labels: {},
+      outboundPort: 15_101 + i,
+      ports: [],
+      authorization: { deny: [], allow: [] },
+      selector: { is: "cgroups", cgroups: [`mesos/${i}`] } as const,
+      task: { containers: [`c${i}`].slice(0, containers) },
     })),
   });
   return { clock, networks, last: () => updates.at(-1) };

@@ -18,10 +18,15 @@ const tree = merkleTree(
   ["vm-0", "vm-1", "vm-2"].map((host) => versionLeaf(host, POSITION, digestOf(NEXT))),
 );
 const DELTA: DeltaMessage = {
-  ...{ type: "delta", ...POSITION, digest: digestOf(NEXT) },
-  ...{ pieces: [[0, 1], 1, [2, 1]], packs: [packOf("deny")], proof: tree.proofOf(2) },
+  type: "delta",
+  ...POSITION,
+  digest: digestOf(NEXT),
+  pieces: [[0, 1], 1, [2, 1]],
+  packs: [packOf("deny")],
+  proof: tree.proofOf(2),
   payload: JSON.stringify({ root: tree.root, issuedAtMs: 5 }),
-  ...{ signature: "good", certificates: ["chain"] },
+  signature: "good",
+  certificates: ["chain"],
 };
 
 const readerOf = (host = "vm-2") =>

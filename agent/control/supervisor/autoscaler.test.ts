@@ -71,7 +71,10 @@ function world(most: number) {
   };
   const thread = (at: number): ScaledThread => threads[at] as ScaledThread;
   return {
-    ...{ growth, threads, poll, thread },
+    growth,
+    threads,
+    poll,
+    thread,
     serves(at: number): void {
       current.add(thread(at));
       growth.serves(thread(at));

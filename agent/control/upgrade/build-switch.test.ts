@@ -52,12 +52,10 @@ class Host {
     return new BuildSwitch(
       { canaryMs },
       {
-        ...{
-          clock: this.clock,
-          timers: this.clock,
-          log: SILENT_LOG,
-          healthProblem: () => this.problem,
-        },
+        clock: this.clock,
+        timers: this.clock,
+        log: SILENT_LOG,
+        healthProblem: () => this.problem,
         builds: this.buildsAt(executable),
         start: async (target) => {
           if (this.isStuck) await new Promise(() => {});

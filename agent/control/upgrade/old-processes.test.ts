@@ -57,7 +57,10 @@ class World {
     this.process = new ReplacedProcess(
       { isManaged },
       {
-        ...{ clock: this.clock, timers: this.clock, log: SILENT_LOG, usage: this.old.usage },
+        clock: this.clock,
+        timers: this.clock,
+        log: SILENT_LOG,
+        usage: this.old.usage,
         listen: (accept) => {
           this.#accept = accept;
           return { close() {} };
@@ -85,7 +88,9 @@ class World {
     const agent = new OldProcesses(
       { processesMax: 1 },
       {
-        ...{ timers: this.clock, log: SILENT_LOG, usage },
+        timers: this.clock,
+        log: SILENT_LOG,
+        usage,
         pids: () => [42],
         connect: (_, events) => this.#connect(events),
         kill: (pid) => void this.events.push(`kill ${pid}`),
@@ -180,7 +185,10 @@ test("beyond the limit the oldest process is stopped, not counting recent or emp
   new OldProcesses(
     { processesMax: 2 },
     {
-      ...{ timers: clock, log: SILENT_LOG, usage: usageAt(90).usage, kill() {} },
+      timers: clock,
+      log: SILENT_LOG,
+      usage: usageAt(90).usage,
+      kill() {},
       pids: () => [1, 2, 3, 4],
       connect: (pid, events) => {
         channels.set(pid, events);

@@ -38,7 +38,9 @@ function logged(documents: string) {
   const { accessLog } = mesh.server.plane.deps;
   let written = "";
   const outputs = new AccessOutputs({
-    ...{ accessLog, clock: mesh.clock, timers: mesh.clock },
+    accessLog,
+    clock: mesh.clock,
+    timers: mesh.clock,
     write: (_, lines) => {
       written += lines;
     },
@@ -80,15 +82,21 @@ test("a caller cannot forge a line, a field or a priority, in text or in JSON", 
     if (request === json.request)
       expect(JSON.parse(line)).toMatchObject({
         downstream_peer_identity: "spiffe://mesh/ns/default/sa/client",
-        ...{ direction: "inbound", workload: "default/server", service: "server.default.mesh" },
+        direction: "inbound",
+        workload: "default/server",
+        service: "server.default.mesh",
       });
   }
 });
 
 test("labels give typed JSON, with headers of the request and of the response", () => {
   const labels = {
-    ...{ code: "%RESPONSE_CODE%", both: "%RESPONSE_CODE%/%REQ(x-no)%", absent: "%REQ(x-no)%" },
-    ...{ path: "%PATH(NQ)%", year: "%START_TIME(%Y)%", tries: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" },
+    code: "%RESPONSE_CODE%",
+    both: "%RESPONSE_CODE%/%REQ(x-no)%",
+    absent: "%REQ(x-no)%",
+    path: "%PATH(NQ)%",
+    year: "%START_TIME(%Y)%",
+    tries: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%",
     headers: { in: "%REQ(X-No?X-In):3%", out: "%RESP(x-out)%", share: "100%%" },
   };
   const extensionProviders = [{ name: "json", envoyFileAccessLog: { logFormat: { labels } } }];
@@ -97,7 +105,11 @@ test("labels give typed JSON, with headers of the request and of the response", 
   );
   app.response = OK.replace("\r\n", '\r\nx-out: a"b\r\n');
   expect(JSON.parse(request("/p?q", "x-in: abcdef"))).toEqual({
-    ...{ code: 200, both: "200/-", absent: null, path: "/p", tries: 1 },
+    code: 200,
+    both: "200/-",
+    absent: null,
+    path: "/p",
+    tries: 1,
     year: expect.stringMatching(/^20\d\d$/),
     headers: { in: "abc", out: 'a"b', share: "100%" },
   });
@@ -230,8 +242,14 @@ test("an older agent ignores the access log fields instead of failing closed", (
 });
 
 const TAP: Tap = {
-  ...{ id: "a", kind: "tap", filter: "true", rate: 1, tail: 0, charsMax: 9_999 },
-  ...{ workloads: ["default/server"], direction: "inbound" },
+  id: "a",
+  kind: "tap",
+  filter: "true",
+  rate: 1,
+  tail: 0,
+  charsMax: 9_999,
+  workloads: ["default/server"],
+  direction: "inbound",
 };
 
 test("a tap works without a log, omits the query, is rate limited, and ends with its lease", () => {
@@ -241,7 +259,9 @@ test("a tap works without a log, omits the query, is rate limited, and ends with
   const { lines, skipped } = outputs.read(TAP);
   expect([lines.length, skipped]).toEqual([2, 3]);
   expect(JSON.parse(lines[0] ?? "")).toMatchObject({
-    ...{ method: "GET", path: "/a", response_code: 200 },
+    method: "GET",
+    path: "/a",
+    response_code: 200,
     downstream_peer_identity: "spiffe://mesh/ns/default/sa/client",
     upstream_peer_identity: "spiffe://mesh/ns/default/sa/server",
   });

@@ -120,7 +120,8 @@ describe("edges", () => {
     for (const grpc of ["0", "5", "7", "14"]) family.record(200, "-", 1, 1, 1, grpc);
     expect(new EdgeSummary().take([view]).edges).toMatchObject([
       {
-        ...{ requests: 4, failed: 1 },
+        requests: 4,
+        failed: 1,
         failedResponses: [
           { status: 403, count: 1 },
           { status: 503, count: 1 },

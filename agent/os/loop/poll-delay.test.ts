@@ -20,7 +20,10 @@ class Thread {
       const events = (perSecond * WINDOW_MS) / 1_000;
       this.nowMs += WINDOW_MS;
       this.delay.evaluate(this.nowMs, {
-        ...{ ms: WINDOW_MS, events, messages: 0, iterations: events / perIteration },
+        ms: WINDOW_MS,
+        events,
+        messages: 0,
+        iterations: events / perIteration,
       });
     }
   }
@@ -30,7 +33,8 @@ class Thread {
 const gathered = (micros: number) => ({ perSecond: 100_000, perIteration: micros > 0 ? 40 : 3 });
 /** A load whose peers run out of work under a delay. */
 const starved = (micros: number) => ({
-  ...{ perSecond: micros > 0 ? 70_000 : 100_000, perIteration: micros > 0 ? 8 : 3 },
+  perSecond: micros > 0 ? 70_000 : 100_000,
+  perIteration: micros > 0 ? 8 : 3,
 });
 
 test("a harmless delay stays on nearly always, at a twelfth of an iteration", () => {

@@ -57,8 +57,13 @@ privilegedTest(
     const { stdout, stderr } = spawnSync("unshare", args, { input: TABLE, encoding: "utf8" });
     expect(stderr).toBe("");
     expect(JSON.parse(stdout)).toEqual({
-      ...{ nothing: false, ownTransaction: false, otherSet: false },
-      ...{ transaction: true, counter: true, newSet: true, element: true },
+      nothing: false,
+      ownTransaction: false,
+      otherSet: false,
+      transaction: true,
+      counter: true,
+      newSet: true,
+      element: true,
     });
   },
 );

@@ -24,7 +24,10 @@ function world() {
     refuseHandshake: () => void events.push(`${name} refused`),
   });
   return {
-    ...{ clock, queue, yields, events },
+    clock,
+    queue,
+    yields,
+    events,
     enqueue(name: string, steps: number, isOpen = true): void {
       if (queue.request(waiter(name, steps, isOpen))) events.push(`${name} at once`);
     },

@@ -16,7 +16,9 @@ async function describeNew(
     "verify",
   ])) as CryptoKeyPair;
   const made = await x509.X509CertificateGenerator.createSelfSigned({
-    ...{ name, keys, signingAlgorithm: ALGORITHM },
+    name,
+    keys,
+    signingAlgorithm: ALGORITHM,
     extensions: names.length === 0 ? [] : [new x509.SubjectAlternativeNameExtension([...names])],
   });
   const certificate = new X509Certificate(made.toString("pem"));

@@ -10,7 +10,8 @@ function world() {
   /** Handshakes in progress, in start order, each with its caller and a function that ends it. */
   const started: { readonly caller: string; readonly end: () => void }[] = [];
   return {
-    ...{ clock, started },
+    clock,
+    started,
     enqueue(caller: string, times = 1, isWanted = true, address = HOST): void {
       for (let i = 0; i < times; i++)
         dials.request(address, caller, (end) => {

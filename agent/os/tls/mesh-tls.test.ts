@@ -80,7 +80,13 @@ function serve(onStream: (stream: Stream) => void = echo): Server {
   if (!fd.ok) throw new Error(fd.error);
   const { port } = localEnd(loop, fd.value);
   const server: Server = {
-    ...{ port, refused, peers, accepted, proven: 0, resumed: 0, sole: undefined },
+    port,
+    refused,
+    peers,
+    accepted,
+    proven: 0,
+    resumed: 0,
+    sole: undefined,
     setKeys: (keys) => void mesh.setKeys(keys),
     stop: () => listener.stop(true),
   };
@@ -276,7 +282,9 @@ test("an HBONE client without SNI is served by the host's only identity", async 
   await new Promise<void>((resolve, reject) => {
     const options = { ...ours(), servername: "", ALPNProtocols: ["h2"] };
     const socket = tls.connect({
-      ...{ host: "127.0.0.1", port: server.port, rejectUnauthorized: false },
+      host: "127.0.0.1",
+      port: server.port,
+      rejectUnauthorized: false,
       ...options,
     });
     socket.on("error", reject);

@@ -140,7 +140,9 @@ test("an HBONE endpoint is tunnelled with its declared account, and unsupported 
     inputWith([
       at("ServiceEntry", "x", { hosts: ["x.example"], resolution: "DNS", ports, endpoints }),
       at("ServiceEntry", "y", {
-        ...{ hosts: ["y.example"], resolution: "STATIC", ports: ports.slice(0, 1) },
+        hosts: ["y.example"],
+        resolution: "STATIC",
+        ports: ports.slice(0, 1),
         endpoints: endpoints.slice(0, 1),
       }),
       at("DestinationRule", "y", {

@@ -11,8 +11,13 @@ const GATEWAYS = [
 ];
 const [ONE, TWO] = ["203.0.113.1", "203.0.113.2"] as const;
 const TARGET: MeshTarget = {
-  ...{ is: "mesh", address: "10.2.0.5", port: 15_008, as: "spiffe://mesh/a" },
-  ...{ serverName: "80.web.app.default.b.ironmesh", alpn: "x", peers: ["spiffe://mesh/b"] },
+  is: "mesh",
+  address: "10.2.0.5",
+  port: 15_008,
+  as: "spiffe://mesh/a",
+  serverName: "80.web.app.default.b.ironmesh",
+  alpn: "x",
+  peers: ["spiffe://mesh/b"],
   crossNetwork: { host: "b", gateways: GATEWAYS, connectTimeoutMs: 10_000 },
 };
 
@@ -49,7 +54,11 @@ function world() {
     return dial;
   };
   return {
-    ...{ clock, dials, lost, events, last },
+    clock,
+    dials,
+    lost,
+    events,
+    last,
     dial: (target: DialTarget = TARGET) => dialer.dial(target, handler),
     open(dial = last()): void {
       const stream = { peerAddress: dial.to, reset: () => (dial.isReset = true), handler };

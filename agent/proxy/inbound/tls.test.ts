@@ -7,7 +7,10 @@ import { helloFor } from "../../../test/support/network/client-hello-bytes.ts";
 import type { TlsSettings } from "../../base/net/tls-settings.ts";
 
 const SIMPLE: TlsSettings = {
-  ...{ credentials: [{ name: "shop" }], minVersion: "TLSv1.2", maxVersion: "TLSv1.3", alpn: [] },
+  credentials: [{ name: "shop" }],
+  minVersion: "TLSv1.2",
+  maxVersion: "TLSv1.3",
+  alpn: [],
 };
 const MUTUAL: TlsSettings = {
   ...SIMPLE,

@@ -27,13 +27,16 @@ test("an app's sampled trace is continued at 0 %, through one span of each agent
   expect(JSON.stringify(mesh.spans)).not.toContain("secret");
   const { client, server } = mesh.take();
   expect(client).toMatchObject({
-    ...{ traceId: TRACE, parentSpanId: PARENT, traceState: "a=1,b@c=2" },
+    traceId: TRACE,
+    parentSpanId: PARENT,
+    traceState: "a=1,b@c=2",
     name: "GET server.default.mesh",
     resource: { "service.name": "client.default", "host.name": "client-vm" },
     tags: { "url.path": "/a", "http.response.status_code": 200, "istio.namespace": "default" },
   });
   expect(server).toMatchObject({
-    ...{ traceId: TRACE, parentSpanId: client?.spanId },
+    traceId: TRACE,
+    parentSpanId: client?.spanId,
     resource: { "service.name": "server.default" },
     tags: { "ironmesh.peer_identity": "spiffe://mesh/ns/default/sa/client" },
   });
@@ -186,7 +189,10 @@ test("custom tags override built-in ones, and a peer's bytes become short, valid
   mesh.request(["x-tenant: abc\xc3\xa4", "user-agent: a\xffb"], { target: "/me" });
   const { client } = mesh.take();
   expect(client?.tags).toMatchObject({
-    ...{ "url.path": "hidden", tenant: "abc", plan: "free", zone: "north" },
+    "url.path": "hidden",
+    tenant: "abc",
+    plan: "free",
+    zone: "north",
     "user_agent.original": "a\ufffdb",
   });
   expect(client?.attributes).toHaveLength(Object.keys(client?.tags ?? {}).length);
@@ -232,8 +238,13 @@ test("the spans of a gRPC call over HTTP/2 last until its trailers, and have the
   caller.attach(mesh.open("api.default.mesh", 9090, caller));
   const grpc = { "content-type": "application/grpc" };
   const request = Object.entries({
-    ...{ ":method": "POST", ":scheme": "http", ":path": "/pkg.Api/Get", ":authority": "api" },
-    ...{ ...grpc, te: "trailers", traceparent: `00-${TRACE}-${PARENT}-01` },
+    ":method": "POST",
+    ":scheme": "http",
+    ":path": "/pkg.Api/Get",
+    ":authority": "api",
+    ...grpc,
+    te: "trailers",
+    traceparent: `00-${TRACE}-${PARENT}-01`,
   });
   const outcomes = [13, 0, 5].map((status, i) => {
     const stream = 2 * i + 1;

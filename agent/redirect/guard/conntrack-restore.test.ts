@@ -12,15 +12,14 @@ import {
 const AGENT = 990;
 const plan = {
   guard: {
-    ...{
-      agentUid: AGENT,
-      tcpPorts: [8080],
-      openPorts: [],
-      portConflicts: [],
-      udpPorts: [],
-      hasUdp: false,
-    },
-    ...{ vip4: "240.240.0.0/16", vip6: "2001:2::/48" },
+    agentUid: AGENT,
+    tcpPorts: [8080],
+    openPorts: [],
+    portConflicts: [],
+    udpPorts: [],
+    hasUdp: false,
+    vip4: "240.240.0.0/16",
+    vip6: "2001:2::/48",
     containerPort: 15_007,
     tproxyPorts: [],
     containerBridges: [],

@@ -7,16 +7,16 @@ import type { RedirectPlan } from "../plan/plan.ts";
 import { COMMAND_BYTES_MAX, type GuardForm, guardChains, guardCommands } from "./ruleset.ts";
 
 const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]): RedirectPlan => ({
-  ...{ backend: "nft", variant: "default", families: ["ip", "ip6"] },
-  ...{
-    chains: [],
-    endpoints,
-    resolvers: ["10.0.0.53"],
-    routes: [],
-    marks: [],
-    loopbackUdpPorts: [],
-    open: [],
-  },
+  backend: "nft",
+  variant: "default",
+  families: ["ip", "ip6"],
+  chains: [],
+  endpoints,
+  resolvers: ["10.0.0.53"],
+  routes: [],
+  marks: [],
+  loopbackUdpPorts: [],
+  open: [],
   guard: {
     agentUid: 4_294_967_294,
     tcpPorts,

@@ -25,8 +25,11 @@ beforeAll(async () => {
   const leaf = await testLeaf(ca, ["a.example.com", "spiffe://example.com/app"]);
   app = createServer(
     {
-      ...{ cert: leaf.certificates.join("\n"), key: leaf.keyPem, ca: ca.pem },
-      ...{ requestCert: true, rejectUnauthorized: false },
+      cert: leaf.certificates.join("\n"),
+      key: leaf.keyPem,
+      ca: ca.pem,
+      requestCert: true,
+      rejectUnauthorized: false,
     },
     (socket) => {
       const body = tlsClientInfo(socket);

@@ -189,8 +189,11 @@ test("a route can copy details of the client certificate and TLS session into he
 
 test("a route can copy TLS details into headers for an HTTP/2 client too", async () => {
   const client = connect(`https://127.0.0.1:${port}`, {
-    ...{ servername: INNER, ca: edge.ca.pem, ALPNProtocols: ["h2"] },
-    ...{ cert: ann.certificates.join("\n"), key: ann.keyPem },
+    servername: INNER,
+    ca: edge.ca.pem,
+    ALPNProtocols: ["h2"],
+    cert: ann.certificates.join("\n"),
+    key: ann.keyPem,
   });
   const request = client.request({ ":path": "/tls", ":authority": INNER });
   let text = "";

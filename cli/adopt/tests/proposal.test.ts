@@ -14,11 +14,21 @@ import { gather } from "../observe.ts";
 
 const TIMES = { from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
 const listener = (program: string, port: number, more: object = {}) => ({
-  ...{ protocol: "tcp" as const, port, addresses: ["0.0.0.0"], program },
-  ...{ uid: 1_001, user: program, ...more },
+  protocol: "tcp" as const,
+  port,
+  addresses: ["0.0.0.0"],
+  program,
+  uid: 1_001,
+  user: program,
+  ...more,
 });
 const seen = (host: string, address: string, more: Partial<Observation> = {}): Observation => ({
-  ...{ host, ...TIMES, addresses: [address], listeners: [], received: [], opened: [] },
+  host,
+  ...TIMES,
+  addresses: [address],
+  listeners: [],
+  received: [],
+  opened: [],
   ...more,
 });
 
@@ -162,8 +172,11 @@ const EMPTY_TALLY = "table inet t {\n\tset in4 {\n\t\tflags dynamic\n\t}\n}\n";
 
 test("empty nft sets are read as no connections", async () => {
   expect(await listing(EMPTY_TALLY)).toEqual({
-    ...{ received: [], opened: [] },
-    ...{ openings: [], published: [], ofContainers: [] },
+    received: [],
+    opened: [],
+    openings: [],
+    published: [],
+    ofContainers: [],
   });
 });
 
@@ -229,7 +242,9 @@ test("a container is named only while no other container has had its address", (
     containers.onLine(JSON.stringify({ runtimes: [], containers: [[name, "172.17.0.2"]] }));
   const call = { protocol: "tcp" as const, port: 7300, count: 3 };
   const counted = {
-    ...{ received: [], opened: [], openings: [] },
+    received: [],
+    opened: [],
+    openings: [],
     published: [{ ...call, from: "10.0.0.9", to: "172.17.0.2" }],
     ofContainers: [{ ...call, from: "172.17.0.2", to: "10.0.0.2" }],
   };

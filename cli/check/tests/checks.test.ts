@@ -84,7 +84,10 @@ test("the package's disabled units are no error before a join, with or without r
 
 test("every warning and error has a next step", () => {
   const worst = healthyFacts({
-    ...{ agent: undefined, isRoot: false, sockets: [], redirect: { ok: false, error: AS_ROOT } },
+    agent: undefined,
+    isRoot: false,
+    sockets: [],
+    redirect: { ok: false, error: AS_ROOT },
     firewall: { ok: false, error: AS_ROOT },
     files: { ok: false, error: AS_ROOT },
     names: { ...healthy.names, resolvers: [] },
@@ -110,7 +113,10 @@ test("kernel checks: version, SYN cookies, io_uring, ephemeral ports that overla
   expect(only(withKernel({ release: "4.18.0-553.el8_10.x86_64" })).level).toBe("warning");
   const gap = { name: "table-owner", found: "no owners", hint: "upgrade" };
   expect(only(healthyFacts({ gaps: { ok: true, value: [gap] } }))).toMatchObject({
-    ...{ check: "table-owner", level: "warning", message: "no owners", hint: "upgrade" },
+    check: "table-owner",
+    level: "warning",
+    message: "no owners",
+    hint: "upgrade",
   });
   expect(only(withKernel({ release: "5.10.0-33-amd64" })).level).toBe("warning");
   expect(only(withKernel({ isSelinuxEnforcing: true })).level).toBe("warning");
@@ -374,7 +380,8 @@ const natOf = (
   output: readonly string[],
   more: Readonly<Record<string, readonly string[]>> = {},
 ) => ({
-  ...{ program: "iptables-nft", table: "nat" },
+  program: "iptables-nft",
+  table: "nat",
   chains: [
     { name: "OUTPUT", isBuiltIn: true, rules: output },
     ...Object.entries(more).map(([name, rules]) => ({ name, isBuiltIn: false, rules })),
@@ -457,7 +464,9 @@ test("workload checks: an app that is not listening, is on another address, or r
   const missing = ["workload default/batch: this host has no slice batch.slice"];
   const { redirect } = agentFacts().status;
   expect(only(withStatus({ redirect: { ...redirect, missing } }))).toMatchObject({
-    ...{ group: "workloads", check: "missing", level: "warning" },
+    group: "workloads",
+    check: "missing",
+    level: "warning",
     message: expect.stringContaining("no slice batch.slice"),
   });
 });
@@ -470,7 +479,9 @@ test("workload checks: a port without a declared protocol is a warning", () => {
   }));
   const agent = agentFacts({ snapshot: snapshot && { ...snapshot, workloads } });
   expect(only(healthyFacts({ agent: { ok: true, value: agent } }))).toMatchObject({
-    ...{ group: "workloads", check: "protocol", level: "warning" },
+    group: "workloads",
+    check: "protocol",
+    level: "warning",
     message: expect.stringContaining("port 9080 of default/reviews-v1 has no protocol"),
     hint: expect.stringContaining("`protocol: HTTP`"),
   });

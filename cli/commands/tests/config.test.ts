@@ -117,12 +117,22 @@ test("endpoint host names are shown with their addresses, age and resolver", asy
   names = [
     { ...known, name: "api.payments.example", addresses: ["192.0.2.7", "2001:db8::7"] },
     {
-      ...{ ...known, name: "primary.db.example", addresses: [], ageSeconds: 86_400 },
-      ...{ failure: "10.0.0.53 does not answer", refused: ["127.0.0.1: loopback"] },
+      ...known,
+      name: "primary.db.example",
+      addresses: [],
+      ageSeconds: 86_400,
+      failure: "10.0.0.53 does not answer",
+      refused: ["127.0.0.1: loopback"],
     },
     {
-      ...{ ...known, name: "replica.db.example", isUsed: false, addresses: [], first: undefined },
-      ...{ resolver: undefined, ttlSeconds: undefined, ageSeconds: undefined },
+      ...known,
+      name: "replica.db.example",
+      isUsed: false,
+      addresses: [],
+      first: undefined,
+      resolver: undefined,
+      ttlSeconds: undefined,
+      ageSeconds: undefined,
     },
     { ...known, name: "assets.cdn.example", addresses: ["192.0.2.7", "192.0.2.8"] },
   ];

@@ -139,16 +139,21 @@ const subset = (version: string) => ({ Filter: `Service.Meta.version == ${versio
 const CHAIN = [
   { Kind: "proxy-defaults", Name: "global", Config: { protocol: "http" } },
   {
-    ...{ Kind: "service-resolver", Name: "shop", DefaultSubset: "v1", ConnectTimeout: "1m30s" },
+    Kind: "service-resolver",
+    Name: "shop",
+    DefaultSubset: "v1",
+    ConnectTimeout: "1m30s",
     Subsets: { v1: subset("v1"), v2: subset("v2") },
   },
   { Kind: "service-resolver", Name: "alias", Redirect: { Service: "shop" } },
   {
-    ...{ Kind: "service-splitter", Name: "old" },
+    Kind: "service-splitter",
+    Name: "old",
     Splits: [{ Weight: 99.8, Service: "alias" }, { Weight: 0.2 }],
   },
   {
-    ...{ Kind: "service-router", Name: "front" },
+    Kind: "service-router",
+    Name: "front",
     Routes: ["shop", "alias", ""].map((Service) => ({
       Match: { HTTP: { PathPrefix: `/to/${Service}` } },
       Destination: { Service, RequestTimeout: "2s" },
@@ -212,9 +217,12 @@ if (isFull)
   test("a service with a sidecar needs an identity, and its upstreams on localhost are listed", async () => {
     const upstreams = [{ DestinationName: "db", LocalBindPort: 9191 }];
     await open.request("PUT", "/v1/catalog/register", {
-      ...{ Node: "vm", Address: "10.0.0.9" },
+      Node: "vm",
+      Address: "10.0.0.9",
       Service: {
-        ...{ Kind: "connect-proxy", Service: "web-sidecar-proxy", Port: 21_000 },
+        Kind: "connect-proxy",
+        Service: "web-sidecar-proxy",
+        Port: 21_000,
         Proxy: { DestinationServiceName: "web", Upstreams: upstreams },
       },
     });
@@ -230,9 +238,12 @@ if (isFull)
     const Upstreams = [{ DestinationName: "db", Datacenter: "far", LocalBindPort: 9192 }];
     const Config = { envoy_public_listener_json: "{}" };
     await open.request("PUT", "/v1/catalog/register", {
-      ...{ Node: "vm", Address: "10.0.0.9" },
+      Node: "vm",
+      Address: "10.0.0.9",
       Service: {
-        ...{ Kind: "connect-proxy", Service: "pay-sidecar-proxy", Port: 21_001 },
+        Kind: "connect-proxy",
+        Service: "pay-sidecar-proxy",
+        Port: 21_001,
         Proxy: { DestinationServiceName: "pay", Upstreams, Config },
       },
     });
@@ -245,11 +256,15 @@ if (isFull)
   test("every setting of a sidecar's registration is listed", async () => {
     const Config = { limits: { max_connections: 5 }, connect_timeout_ms: 100, envoy_odd: "x" };
     await open.request("PUT", "/v1/agent/service/register", {
-      ...{ Kind: "connect-proxy", Name: "cart-sidecar-proxy", Port: 21_002 },
+      Kind: "connect-proxy",
+      Name: "cart-sidecar-proxy",
+      Port: 21_002,
       Weights: { Passing: 3, Warning: 1 },
       Proxy: {
-        ...{ DestinationServiceName: "cart", DestinationServiceID: "cart-1" },
-        ...{ LocalServiceAddress: "127.0.0.1", LocalServicePort: 8080 },
+        DestinationServiceName: "cart",
+        DestinationServiceID: "cart-1",
+        LocalServiceAddress: "127.0.0.1",
+        LocalServicePort: 8080,
         Config: { protocol: "http", local_request_timeout_ms: 9 },
         Expose: { Checks: true },
         Upstreams: [{ DestinationName: "db", LocalBindPort: 9193, Config }],

@@ -15,7 +15,9 @@ const intentions = (Name: string, ...Sources: object[]) => ({
 const allow = (Name: string) => ({ Name, Action: "allow" });
 const version = (name: string) => ({ Filter: `Service.Meta.version == "${name}"` });
 const SHOP = {
-  ...{ Kind: "service-resolver", Name: "shop", DefaultSubset: "v1" },
+  Kind: "service-resolver",
+  Name: "shop",
+  DefaultSubset: "v1",
   Subsets: { v1: version("v1"), v2: version("v2"), tagged: { Filter: '"new" in Service.Tags' } },
 };
 
@@ -47,7 +49,8 @@ test("a router, a resolver and L7 intentions route and deny together", async () 
     SHOP,
     { Kind: "service-resolver", Name: "store", Redirect: { Service: "shop" } },
     {
-      ...{ Kind: "service-router", Name: "shop" },
+      Kind: "service-router",
+      Name: "shop",
       Routes: [
         route(
           { PathPrefix: "/admin/", Methods: ["GET", "PUT"] },
@@ -152,13 +155,16 @@ test("an ingress gateway serves its hosts as a source of intentions, also under 
 
 test("an API gateway prefers the longest path, and fails closed where a JWT was required", async () => {
   const rule = (Value: string, Name: string, Filters = {}) => ({
-    ...{ Matches: [{ Path: { Match: "prefix", Value } }], Services: [{ Name }], Filters },
+    Matches: [{ Path: { Match: "prefix", Value } }],
+    Services: [{ Name }],
+    Filters,
   });
   const JWT = { Providers: [{ Name: "okta" }] };
   const { world, lost } = await worldOf([
     ...[HTTP, SHOP, intentions("*", allow("door"))],
     {
-      ...{ Kind: "api-gateway", Name: "door" },
+      Kind: "api-gateway",
+      Name: "door",
       Listeners: [
         { Name: "web", Port: 8080, Protocol: "http", Hostname: "*.example.com" },
         { Name: "private", Port: 8081, Protocol: "http", Default: { JWT } },
@@ -166,7 +172,9 @@ test("an API gateway prefers the longest path, and fails closed where a JWT was 
       ],
     },
     {
-      ...{ Kind: "http-route", Name: "all", Hostnames: ["a.example.com", "b.example.org"] },
+      Kind: "http-route",
+      Name: "all",
+      Hostnames: ["a.example.com", "b.example.org"],
       Parents: [{ Kind: "api-gateway", Name: "door" }],
       Rules: [rule("/", "shop"), rule("/adm", "admin"), rule("/secret", "shop", { JWT })],
     },

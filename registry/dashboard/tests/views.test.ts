@@ -168,7 +168,10 @@ test("the explain form gives the API's result, and its command is quoted for a s
   const query = "from=cart&to=orders&method=POST&path=/b'$(id)&header=x-a%3D1&claim=sub%3Dal";
   const page = (await view<ExplainPage>(`explain?${query}`)).body;
   const request = {
-    ...{ from: "cart", to: "orders", method: "POST", path: "/b'$(id)" },
+    from: "cart",
+    to: "orders",
+    method: "POST",
+    path: "/b'$(id)",
     headers: [
       ["x-a", "1"],
       ["request.auth.claims[sub]", '"al"'],
@@ -193,7 +196,8 @@ test("no view shows a header's value or a URL's query", async () => {
   const opentelemetry = { service: "orders.default.mesh", port: 80, grpc };
   await mesh.apply([
     {
-      ...{ apiVersion: "ironmesh.dev/v1", kind: "MeshConfig" },
+      apiVersion: "ironmesh.dev/v1",
+      kind: "MeshConfig",
       metadata: { name: "mesh", namespace: "istio-system" },
       spec: { extensionProviders: [{ name: "otel", opentelemetry }] },
     },

@@ -15,8 +15,12 @@ import { SESSION_UNLISTED_MS } from "./leave.ts";
 type Server = "a" | "b";
 const [PINNED, SECOND, TRANSLATED, COPY] = ["10.0.0.1", "fd00::1", "203.0.113.7", "10.0.0.2"];
 const HOST: HostRecord = {
-  ...{ name: "vm1", serviceAccounts: [], joinedAtMs: 0, memberSinceMs: 0 },
-  ...{ addresses: [PINNED, SECOND], areAddressesPinned: true },
+  name: "vm1",
+  serviceAccounts: [],
+  joinedAtMs: 0,
+  memberSinceMs: 0,
+  addresses: [PINNED, SECOND],
+  areAddressesPinned: true,
 };
 let record: HostRecord | undefined;
 let holders: Map<Server, Holder>;
@@ -42,7 +46,9 @@ function stop(server: Server, lateMs = 1_000): void {
 /** Returns `left`, or the error code. */
 async function leave(server: Server, remoteAddress: string | undefined): Promise<string> {
   const clones = new CloneDetector({
-    ...{ clock, log: SILENT_LOG, addressOf: () => PINNED },
+    clock,
+    log: SILENT_LOG,
+    addressOf: () => PINNED,
     holderOf: () => holders.get(server),
   });
   const deps = {

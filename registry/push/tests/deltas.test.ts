@@ -230,7 +230,8 @@ fullTierTest()(
         documentOf(`networking.istio.io/v1/${kind}`, `shop/db-${step}`, spec);
       const documents = [
         made("ServiceEntry", {
-          ...{ hosts: [host], resolution: "STATIC" },
+          hosts: [host],
+          resolution: "STATIC",
           ports: [{ number: 80, name: "http", protocol: "HTTP" }],
           endpoints: many(250, (i) => ({ address: `10.1.${step}.${i + 1}` })),
         }),

@@ -64,6 +64,7 @@ function oneCaller(host: string): Row {
   if (Number(answered) < CALLS_PER_SECOND) throw new Error(`one caller: ${said}`);
   return {
     name: `one caller, ${CALLS_PER_SECOND} connections a second for ${SECONDS} s`,
-    ...{ measure: "failed", ours: Number(failed) },
+    measure: "failed",
+    ours: Number(failed),
   };
 }

@@ -21,12 +21,18 @@ const MANY_THREADS = 4;
  */
 export async function newConnectionsCase(mesh: Mesh, peers: Peers, pace: Pace): Promise<Row[]> {
   const ours = (): Ends => ({
-    ...{ name: "ironmesh", address: mesh.backend, port: OPAQUE_PORT },
-    ...{ pids: [mesh.agents.a, mesh.agents.b], handshakes: ourHandshakes },
+    name: "ironmesh",
+    address: mesh.backend,
+    port: OPAQUE_PORT,
+    pids: [mesh.agents.a, mesh.agents.b],
+    handshakes: ourHandshakes,
   });
   const haproxy = (port: number): Ends => ({
-    ...{ name: "haproxy", address: addressOf("a"), port },
-    ...{ pids: peers.haproxyFull, handshakes: haproxyHandshakes },
+    name: "haproxy",
+    address: addressOf("a"),
+    port,
+    pids: peers.haproxyFull,
+    handshakes: haproxyHandshakes,
   });
   // A brief pace means Deno, which has no session resumption (ADR 28).
   if (pace.isBrief !== true) await restart(mesh, "a", { more: ["--tls-resumption", "never"] });
@@ -58,7 +64,10 @@ export function newRows(
 ): Row[] {
   if (ours === undefined || peer === undefined) return [];
   const row = (measure: string, key: keyof Cost, scale = 1): Row => ({
-    ...{ name, measure, ours: ours[key] * scale, peer: peer[key] * scale },
+    name,
+    measure,
+    ours: ours[key] * scale,
+    peer: peer[key] * scale,
   });
   return [
     {

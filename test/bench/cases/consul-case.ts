@@ -52,7 +52,9 @@ export async function consulCase(mesh: Mesh, { rounds, ...pace }: Pace): Promise
   const few = { ...pace, rounds: Math.min(rounds, ROUNDS_MAX) };
   const ours = [mesh.agents.a, mesh.agents.b];
   const theirs = (name: "small" | "bulk"): Contender => ({
-    ...{ name: "consul", address: addressOf("a"), pids: consul[name] },
+    name: "consul",
+    address: addressOf("a"),
+    pids: consul[name],
     port: SERVICES.find((one) => one.name === name)?.at ?? 0,
   });
   const small = [
@@ -77,7 +79,11 @@ function smallRows([ours, peer]: Awaited<ReturnType<typeof inTurns>>): Row[] {
   if (ours === undefined || peer === undefined) return [];
   const name = "TCP mTLS pair, small requests and responses, c64";
   const row = (measure: string, key: "cpu" | "perSecond"): Row => ({
-    ...{ name, measure, ours: ours[key], peer: peer[key], peerName: "consul" },
+    name,
+    measure,
+    ours: ours[key],
+    peer: peer[key],
+    peerName: "consul",
     ratio: ours[key] / peer[key],
   });
   return [row("CPU us/request", "cpu"), row("per second", "perSecond")];
@@ -117,28 +123,44 @@ async function startConsul(): Promise<Consul> {
 }
 
 const serverConfig = (b: string) => ({
-  ...{ server: true, bootstrap_expect: 1, node_name: "consul", log_level: "warn" },
-  ...{ data_dir: `${DIRECTORY}/consul`, bind_addr: b, client_addr: b },
+  server: true,
+  bootstrap_expect: 1,
+  node_name: "consul",
+  log_level: "warn",
+  data_dir: `${DIRECTORY}/consul`,
+  bind_addr: b,
+  client_addr: b,
   ports: { http: API_PORT, serf_wan: -1, dns: -1, grpc: -1 },
-  ...{ connect: { enabled: true }, performance: { raft_multiplier: 1 } },
+  connect: { enabled: true },
+  performance: { raft_multiplier: 1 },
   disable_update_check: true,
   services: SERVICES.flatMap(({ name, at, tls, port }) => [
     { name, id: name, port },
     { name: `${name}-client`, id: `${name}-client`, port: 1 },
     {
-      ...{ name: `${name}-in`, id: `${name}-in`, kind: "connect-proxy", address: b, port: tls },
+      name: `${name}-in`,
+      id: `${name}-in`,
+      kind: "connect-proxy",
+      address: b,
+      port: tls,
       proxy: {
-        ...{ destination_service_name: name, destination_service_id: name },
-        ...{ local_service_address: b, local_service_port: port },
+        destination_service_name: name,
+        destination_service_id: name,
+        local_service_address: b,
+        local_service_port: port,
       },
     },
     {
-      ...{ name: `${name}-out`, id: `${name}-out`, kind: "connect-proxy" },
-      ...{ address: addressOf("a"), port: at + 10 }, // Its inbound port, which is unused.
+      name: `${name}-out`,
+      id: `${name}-out`,
+      kind: "connect-proxy",
+      address: addressOf("a"),
+      port: at + 10, // Its inbound port, which is unused.
       proxy: {
         destination_service_name: `${name}-client`,
-        ...{ destination_service_id: `${name}-client` },
-        ...{ local_service_address: "127.0.0.1", local_service_port: 1 },
+        destination_service_id: `${name}-client`,
+        local_service_address: "127.0.0.1",
+        local_service_port: 1,
         upstreams: [
           { destination_name: name, local_bind_address: addressOf("a"), local_bind_port: at },
         ],

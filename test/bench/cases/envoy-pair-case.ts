@@ -27,7 +27,9 @@ export async function envoyPairCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   await until("the pair of Envoys", () => answers("a", `http://${a}:${OUTBOUND_PORT}/100`));
   const contenders: Contender[] = [
     {
-      ...{ name: "ironmesh", address: mesh.backend, port: BACKEND_PORT },
+      name: "ironmesh",
+      address: mesh.backend,
+      port: BACKEND_PORT,
       pids: [mesh.agents.a, mesh.agents.b],
     },
     { name: "envoy", address: a, port: OUTBOUND_PORT, pids },

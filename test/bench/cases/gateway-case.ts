@@ -164,10 +164,14 @@ function newRows(contenders: readonly Contender[], pace: Pace): Row[] {
   const [ours, peer] = cpu?.details ?? [];
   if (cpu === undefined || ours === undefined || peer === undefined) return [];
   const speed: Row = {
-    ...{ name, measure: "per second", ours: ours.perSecond, peer: peer.perSecond },
+    name,
+    measure: "per second",
+    ours: ours.perSecond,
+    peer: peer.perSecond,
     ratio: ours.perSecond / peer.perSecond,
     isMoreBetter: true,
-    ...{ must: 1, goal: 1.1 },
+    must: 1,
+    goal: 1.1,
   };
   return [speed, cpu];
 }

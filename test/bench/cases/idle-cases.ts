@@ -51,7 +51,11 @@ function memoryRows(threads: string, found?: Memory, old?: Memory): Row[] {
   const [rss, anonymous] = [found?.rss ?? Number.NaN, found?.anonymous ?? Number.NaN];
   return [
     {
-      ...{ name, measure: "RSS MB", ours: rss, must: 40, goal: 30 },
+      name,
+      measure: "RSS MB",
+      ours: rss,
+      must: 40,
+      goal: 30,
       ...(old && { peer: old.rss, peerName: "old" }),
     },
     { name, measure: "RssAnon MB", ours: anonymous },
@@ -78,8 +82,11 @@ export async function idleCase(mesh: Mesh, old?: Mesh): Promise<Row[]> {
   const age = `${IDLE_AGE_S} to ${IDLE_AGE_S + IDLE_WINDOW_S} s after its start`;
   return [
     {
-      ...{ name: `agent idle, ${threads}, ${age}`, measure: "CPU ms/s", ours: spent[0] ?? 0 },
-      ...{ must: 1.5, goal: 0.5 },
+      name: `agent idle, ${threads}, ${age}`,
+      measure: "CPU ms/s",
+      ours: spent[0] ?? 0,
+      must: 1.5,
+      goal: 0.5,
       ...(old && { peer: spent[1], peerName: "old" }),
     },
     ...memoryRows(threads, many, manyOld),

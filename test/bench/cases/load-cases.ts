@@ -58,8 +58,11 @@ export function hopCase(mesh: Mesh, peers: Peers, pace: Pace, old?: Mesh): Row[]
     });
   if (old !== undefined)
     contenders.push({
-      ...{ name: OLD, address: old.plain, port: BACKEND_PORT },
-      ...{ pids: [old.agents.a], host: old.site.a },
+      name: OLD,
+      address: old.plain,
+      port: BACKEND_PORT,
+      pids: [old.agents.a],
+      host: old.site.a,
     });
   return BODIES.flatMap(([size, path]) =>
     httpRows(
@@ -79,8 +82,11 @@ export function pairCase(mesh: Mesh, peers: Peers, pace: Pace, old?: Mesh): Row[
   ];
   if (old !== undefined)
     contenders.push({
-      ...{ name: OLD, address: old.backend, port: BACKEND_PORT },
-      ...{ pids: [old.agents.a, old.agents.b], host: old.site.a },
+      name: OLD,
+      address: old.backend,
+      port: BACKEND_PORT,
+      pids: [old.agents.a, old.agents.b],
+      host: old.site.a,
     });
   const sizes = pace.isBrief === true ? SIZES.slice(1) : SIZES;
   const many = sizes.flatMap(([size, path]) =>
@@ -163,7 +169,8 @@ export function httpRows(
       measure: "p99 ms",
       ours: ours.p99Ms,
       peer: first.p99Ms,
-      ...{ peerName: first.who, ratio: ours.p99Ms / first.p99Ms },
+      peerName: first.who,
+      ratio: ours.p99Ms / first.p99Ms,
       ...tail,
     },
     ...(old === undefined ? [] : [againstOld(name, ours.cpu, old.cpu)]),
@@ -171,7 +178,12 @@ export function httpRows(
 }
 
 const againstOld = (name: string, ours: number, peer: number): Row => ({
-  ...{ name, measure: "CPU us/request", ours, peer, peerName: OLD, ratio: ours / peer },
+  name,
+  measure: "CPU us/request",
+  ours,
+  peer,
+  peerName: OLD,
+  ratio: ours / peer,
   ...OLD_ASKED,
 });
 
@@ -217,12 +229,21 @@ export function bulkRows(
   const [oursCost = Number.NaN, peerCost = Number.NaN] = costs.map(median);
   return [
     {
-      ...{ name, measure: "Gbit/s", ours, peer, peerName, ratio: ours / peer },
+      name,
+      measure: "Gbit/s",
+      ours,
+      peer,
+      peerName,
+      ratio: ours / peer,
       ...asked,
       isMoreBetter: true,
     },
     {
-      ...{ name, measure: "CPU s/GB", ours: oursCost, peer: peerCost, peerName },
+      name,
+      measure: "CPU s/GB",
+      ours: oursCost,
+      peer: peerCost,
+      peerName,
       ratio: oursCost / peerCost,
     },
   ];

@@ -32,13 +32,17 @@ interface RateCase extends Rate {
 }
 
 const FEW: RateCase = {
-  ...{ perSecond: 10, connections: 2 },
-  ...{ haproxy: { must: 2.2, goal: 1 }, old: { must: 0.65, goal: 0.3 } },
+  perSecond: 10,
+  connections: 2,
+  haproxy: { must: 2.2, goal: 1 },
+  old: { must: 0.65, goal: 0.3 },
 };
 const SOME: RateCase = { perSecond: 100, connections: 4, haproxy: { must: 1.2, goal: 0.9 } };
 const MANY: RateCase = {
-  ...{ perSecond: 1_000, connections: 16 },
-  ...{ haproxy: { must: 1, goal: 0.8 }, tail: { must: 1, goal: 0.7 } },
+  perSecond: 1_000,
+  connections: 16,
+  haproxy: { must: 1, goal: 0.8 },
+  tail: { must: 1, goal: 0.7 },
 };
 /**
  * The lowest rate comes last. An agent's background work weighs most there, and it settles as the

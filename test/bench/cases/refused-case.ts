@@ -74,8 +74,13 @@ export async function refusedCase(rounds: number): Promise<Row[]> {
     const ours = median(turns.map(({ guarded }) => guarded));
     const peer = median(turns.map(({ plain }) => plain));
     rows.push({
-      ...{ name: `refused packet, ${name}`, measure: "CPU us", ours, peer },
-      ...{ peerName: "closed port", ratio: ours / peer, must: 1.5 },
+      name: `refused packet, ${name}`,
+      measure: "CPU us",
+      ours,
+      peer,
+      peerName: "closed port",
+      ratio: ours / peer,
+      must: 1.5,
     });
     await removeGuarded(place, runner);
   }

@@ -16,7 +16,9 @@ const CONNECTIONS = 64;
 
 export async function scaleCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   const pair: Contender = {
-    ...{ name: "ironmesh", address: mesh.backend, port: BACKEND_PORT },
+    name: "ironmesh",
+    address: mesh.backend,
+    port: BACKEND_PORT,
     pids: [mesh.agents.a, mesh.agents.b],
   };
   const edge = await declareEdge(mesh);
@@ -32,8 +34,12 @@ export async function scaleCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
     return {
       name: `${name}, with ${SERVICES} services, ${POLICIES} policies and ${ROUTES} routes more`,
       measure: "CPU us/request",
-      ...{ ours: after, peer: before, peerName: "without", ratio: after / before },
-      ...{ must: 1.05, goal: 1 },
+      ours: after,
+      peer: before,
+      peerName: "without",
+      ratio: after / before,
+      must: 1.05,
+      goal: 1,
     };
   });
 }

@@ -54,9 +54,12 @@ export async function tracesCase(mesh: Mesh, pace: Pace, old?: Mesh): Promise<Ro
     const rounds: number[][] = [];
     while (rounds.length < pace.rounds) rounds.push(await together([mesh, old], pace.seconds));
     return {
-      ...{ name: `mTLS pair, 1 KB, c64, traces ${setting}`, measure: "CPU us/request", must },
+      name: `mTLS pair, 1 KB, c64, traces ${setting}`,
+      measure: "CPU us/request",
+      must,
       ours: median(rounds.map(([ours = 0]) => ours)),
-      ...{ peer: median(rounds.map(([, before = 0]) => before)), peerName: "before" },
+      peer: median(rounds.map(([, before = 0]) => before)),
+      peerName: "before",
       ratio: median(rounds.map(([ours = 0, before = 0]) => ours / before)),
     };
   };
@@ -72,8 +75,11 @@ export async function tracesCase(mesh: Mesh, pace: Pace, old?: Mesh): Promise<Ro
     const [requests = 0, spans = 0] = (await countsOf(mesh)).map((n, i) => n - (before[i] ?? 0));
     // An agent that drops spans would look cheaper.
     rows.push({
-      ...{ name: `traces at ${percent} %`, measure: "spans exported, % of requests" },
-      ...{ ours: (100 * spans) / requests, must: 0.9 * percent, isMoreBetter: true },
+      name: `traces at ${percent} %`,
+      measure: "spans exported, % of requests",
+      ours: (100 * spans) / requests,
+      must: 0.9 * percent,
+      isMoreBetter: true,
     });
   }
   await declare("traces", telemetry("disableSpanReporting: true"));

@@ -55,7 +55,9 @@ export async function agentBySize(contenders: readonly Contender[]): Promise<Fig
       { name: `${name}, ${CALLED} services`, measure: unit, ...of((small) => small) },
       { name: `${name}, ${LARGE} services`, measure: unit, ...of((_, large) => large) },
       {
-        ...{ name, measure: `${unit}, large to small`, ...of((small, large) => large / small) },
+        name,
+        measure: `${unit}, large to small`,
+        ...of((small, large) => large / small),
         ...(key === "rss" ? { must: 1.2, goal: 1.05 } : {}),
       },
     ];
@@ -67,7 +69,9 @@ async function measure(contender: Contender, services: number, port: number): Pr
   const server = await new Server(contender.meshctl, stateDir).start();
   const apply = (...documents: object[]) => server.operate("POST", "/v1/apply", { documents });
   const { token } = await server.operate<{ token: string }>("POST", "/v1/tokens", {
-    ...{ host: "caller", serviceAccounts: ["default/app"], ttlSeconds: 3_600 },
+    host: "caller",
+    serviceAccounts: ["default/app"],
+    ttlSeconds: 3_600,
   });
   await apply(CALLER, ...Array.from({ length: services }, (_, i) => entry(i, port)));
   const agent = startAgent(contender.meshctl[0] ?? "", token);
@@ -109,24 +113,29 @@ function packetsOf(pid: number): number {
 }
 
 const CALLER = {
-  ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload" },
+  apiVersion: "ironmesh.dev/v1",
+  kind: "Workload",
   metadata: { name: "caller", namespace: "default" },
   spec: { hosts: ["caller"], serviceAccount: "app", process: { uid: CLIENT_UID } },
 };
 
 /** Its own address is an element of the redirect's sets, as a workload's endpoint is. */
 const entry = (i: number, port: number, endpoint = CONSUL_ADDRESS): object => ({
-  ...{ apiVersion: "networking.istio.io/v1", kind: "ServiceEntry" },
+  apiVersion: "networking.istio.io/v1",
+  kind: "ServiceEntry",
   metadata: { name: `service-${i}`, namespace: "default" },
   spec: {
-    ...{ hosts: [`service-${i}.example`], addresses: [`198.18.${i >> 8}.${i & 255}`] },
+    hosts: [`service-${i}.example`],
+    addresses: [`198.18.${i >> 8}.${i & 255}`],
     ports: [{ number: 80, name: "http", protocol: "HTTP", targetPort: port }],
-    ...{ resolution: "STATIC", endpoints: [{ address: endpoint }] },
+    resolution: "STATIC",
+    endpoints: [{ address: endpoint }],
   },
 });
 
 const route = (seconds: number): object => ({
-  ...{ apiVersion: "networking.istio.io/v1", kind: "VirtualService" },
+  apiVersion: "networking.istio.io/v1",
+  kind: "VirtualService",
   metadata: { name: "route", namespace: "default" },
   spec: {
     hosts: ["service-0.example"],

@@ -67,7 +67,11 @@ export async function oneHost(fleets: Fleets, rounds: number): Promise<Figure[]>
   });
   return (["joins", "leaves"] as const).flatMap((event) =>
     [CPU, BYTES].map(({ measure, of }) => ({
-      ...{ name: `one host ${event}`, measure, isRatio: true, must: 1 / 20, goal: 1 / 100 },
+      name: `one host ${event}`,
+      measure,
+      isRatio: true,
+      must: 1 / 20,
+      goal: 1 / 100,
       ...both(turns, (all) => median(all.map((turn) => of(turn[event])))),
     })),
   );

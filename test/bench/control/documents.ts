@@ -76,7 +76,9 @@ const policy = (service: number): ResourceDocument =>
 /** `number` is both the workload's uid and its app's port. */
 function workload(name: string, team: number, number: number, more: object): ResourceDocument {
   const made = document("ironmesh.dev/v1", "Workload", name, team, {
-    ...{ serviceAccount: "app", process: { uid: number }, ...more },
+    serviceAccount: "app",
+    process: { uid: number },
+    ...more,
     services: [{ name, ports: [{ port: 80, targetPort: number, protocol: "HTTP" }] }],
   });
   return { ...made, metadata: { ...made.metadata, labels: { app: name, version: "v1" } } };
@@ -99,17 +101,20 @@ export function edgeReportOf(host: number): EdgeReport {
   });
   const edges = range(10).map(
     (n): EdgeSample => ({
-      ...{ reporter: "source", source: endOf(host), destination: endOf(host + n + 1) },
-      ...{ service: `web.${teamOf(host + n + 1)}.mesh`, protocol: "http", security: "mutual_tls" },
-      ...{
-        requests: 50,
-        failed: 0,
-        failedResponses: [],
-        latencies: [[2, 50]],
-        opened: 0,
-        broken: 0,
-      },
-      ...{ sentBytes: 50_000, receivedBytes: 10_000 },
+      reporter: "source",
+      source: endOf(host),
+      destination: endOf(host + n + 1),
+      service: `web.${teamOf(host + n + 1)}.mesh`,
+      protocol: "http",
+      security: "mutual_tls",
+      requests: 50,
+      failed: 0,
+      failedResponses: [],
+      latencies: [[2, 50]],
+      opened: 0,
+      broken: 0,
+      sentBytes: 50_000,
+      receivedBytes: 10_000,
     }),
   );
   return {

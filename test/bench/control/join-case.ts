@@ -21,7 +21,9 @@ export async function bulkJoins(contender: Contender, mesh: PreparedMesh): Promi
   for (let i = 0; i < TEAMS; i++) {
     const team = teamOf(i);
     const { token } = await server.operate<{ token: string }>("POST", "/v1/tokens", {
-      ...{ host: "host-*", serviceAccounts: [`${team}/app`], labels: { team } },
+      host: "host-*",
+      serviceAccounts: [`${team}/app`],
+      labels: { team },
       group: { name: `bulk-${team}`, hostsMax: count },
     });
     tokens.push(token);
@@ -29,7 +31,9 @@ export async function bulkJoins(contender: Contender, mesh: PreparedMesh): Promi
   const requests = await joinRequests(tokens, count, TRUST_DOMAIN_DEFAULT);
   const before = server.usage;
   const { joined, refusals, tookMs, p99Ms } = await joinInBulk({
-    ...{ servers: [server], requests, perSecond: JOINS_PER_SECOND },
+    servers: [server],
+    requests,
+    perSecond: JOINS_PER_SECOND,
     localAddressOf: (i) => addressOfHost(count + i),
   });
   const { cpuMs } = usedSince(before, await fleet.settle());

@@ -51,9 +51,21 @@ const text = { type: "string" } as const;
 const flag = { type: "boolean", default: false } as const;
 const { values } = parseArgs({
   options: {
-    ...{ only: text, agents: text, services: text, rollout: text, "rollout-services": text },
-    ...{ "real-agents": text, "no-probe": flag, prepare: flag },
-    ...{ rounds: text, meshctl: text, old: text, keep: text, json: flag, write: flag, help: flag },
+    only: text,
+    agents: text,
+    services: text,
+    rollout: text,
+    "rollout-services": text,
+    "real-agents": text,
+    "no-probe": flag,
+    prepare: flag,
+    rounds: text,
+    meshctl: text,
+    old: text,
+    keep: text,
+    json: flag,
+    write: flag,
+    help: flag,
   },
 });
 

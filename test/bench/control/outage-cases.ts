@@ -190,7 +190,10 @@ class Outage {
       opened.filter((ms) => ms >= atMs && ms < atMs + 1_000).length;
     const without = this.#standIns.filter(({ url }) => url === undefined).length;
     return {
-      ...{ currentMs, behind, failed: this.#failed, slowestMs: this.#slowestMs },
+      currentMs,
+      behind,
+      failed: this.#failed,
+      slowestMs: this.#slowestMs,
       perSecond: Math.max(0, ...opened.map(inSecond)) / survivors.length,
       lost: Math.max(0, opened.length + without - this.#moving),
     };

@@ -73,7 +73,9 @@ export function copyState({ stateDir }: Pick<PreparedMesh, "stateDir">, director
 
 async function secretOf(server: Server, team: string, whom: object): Promise<string> {
   const made = await server.operate<{ token: string }>("POST", "/v1/tokens", {
-    ...{ serviceAccounts: [`${team}/app`], ttlSeconds: 86_400, labels: { team } },
+    serviceAccounts: [`${team}/app`],
+    ttlSeconds: 86_400,
+    labels: { team },
     ...whom,
   });
   const token = parseJoinToken(made.token);
@@ -96,7 +98,9 @@ export async function join(
     wallMs: Date.now(),
   };
   const { certificates } = await askAsHost<JoinResponse>(server, index, undefined, {
-    ...{ method: "POST", path: "/v1/join", body: request },
+    method: "POST",
+    path: "/v1/join",
+    body: request,
   });
   return { cert: certificates.join(""), key: keyPem };
 }

@@ -42,7 +42,8 @@ export async function traffic(
   const place = new PublicDir("ironmesh-bench-hosts");
   process.on("exit", () => place.remove());
   const programs = {
-    ...{ directory: place.directory, runtime: place.runtime },
+    directory: place.directory,
+    runtime: place.runtime,
     meshctl: place.copy(executable, "meshctl"),
     app: await place.program(new URL("./calling-app.ts", import.meta.url).pathname),
   };
@@ -155,7 +156,8 @@ class Churn {
     return {
       perSecond: (1_000 * this.#count) / (performance.now() - this.#startMs),
       addresses: new Set(this.#addresses.values()),
-      ...{ version: this.#version, failures: this.#failures },
+      version: this.#version,
+      failures: this.#failures,
     };
   }
 
@@ -183,7 +185,8 @@ class Churn {
 
 /** The endpoint of `pool` that change number `n` moves. */
 const poolEntry = (n: number) => ({
-  ...{ apiVersion: "networking.istio.io/v1", kind: "WorkloadEntry" },
+  apiVersion: "networking.istio.io/v1",
+  kind: "WorkloadEntry",
   metadata: { name: `pool-${n % POOL_SIZE}`, namespace: "default" },
   spec: { address: addressOfHost(n % POOL_ADDRESSES), labels: { app: "pool" } },
 });
@@ -192,9 +195,12 @@ const PROBE = { tcpSocket: { port: BACKEND.http }, periodSeconds: 2, timeoutSeco
 
 const documentsOf = (hasProbe: boolean) => [
   {
-    ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata: { name: "web" } },
+    apiVersion: "ironmesh.dev/v1",
+    kind: "Workload",
+    metadata: { name: "web" },
     spec: {
-      ...{ hostSelector: { matchLabels: { role: "web" } }, serviceAccount: "web" },
+      hostSelector: { matchLabels: { role: "web" } },
+      serviceAccount: "web",
       process: { uid: UID.backend },
       ...(hasProbe && { probe: PROBE }),
       services: [
@@ -203,13 +209,19 @@ const documentsOf = (hasProbe: boolean) => [
     },
   },
   {
-    ...{ apiVersion: "security.istio.io/v1", kind: "PeerAuthentication" },
-    ...{ metadata: { name: "default" }, spec: { mtls: { mode: "STRICT" } } },
+    apiVersion: "security.istio.io/v1",
+    kind: "PeerAuthentication",
+    metadata: { name: "default" },
+    spec: { mtls: { mode: "STRICT" } },
   },
   {
-    ...{ apiVersion: "networking.istio.io/v1", kind: "ServiceEntry", metadata: { name: "pool" } },
+    apiVersion: "networking.istio.io/v1",
+    kind: "ServiceEntry",
+    metadata: { name: "pool" },
     spec: {
-      ...{ hosts: ["pool.test"], resolution: "STATIC", location: "MESH_INTERNAL" },
+      hosts: ["pool.test"],
+      resolution: "STATIC",
+      location: "MESH_INTERNAL",
       ports: [{ number: 80, targetPort: BACKEND.http, name: "http", protocol: "HTTP" }],
       workloadSelector: { labels: { app: "pool" } },
     },
@@ -230,7 +242,9 @@ function tokenForAll(server: Server, serverCount: number): Promise<string> {
   return eventually("a token that names all servers", async () => {
     await setTimeout(500);
     const { token } = await server.operate<{ token: string }>("POST", "/v1/tokens", {
-      ...{ host: "web-*", serviceAccounts: ["default/web"], labels: { role: "web" } },
+      host: "web-*",
+      serviceAccounts: ["default/web"],
+      labels: { role: "web" },
       group: { name: "web", hostsMax: 1_000 },
     });
     const read = parseJoinToken(token);

@@ -22,16 +22,19 @@ export interface Target {
 }
 
 export const DIRECT: Target = {
-  ...{ host: "a", url: `http://${addressOf("b")}:${PEER_BACKEND_PORT}/1k` },
+  host: "a",
+  url: `http://${addressOf("b")}:${PEER_BACKEND_PORT}/1k`,
   cpuMicros: () => 0,
 };
 export const haproxyPair = ({ haproxyPair }: Peers): Target => ({
-  ...{ host: "a", url: `http://${addressOf("a")}:${PAIR_PORT}/1k` },
+  host: "a",
+  url: `http://${addressOf("a")}:${PAIR_PORT}/1k`,
   cpuMicros: () => cpuMicros(haproxyPair),
 });
 /** The CPU time includes every process of the agents' user. */
 export const agentPair = ({ site, backend }: Mesh): Target => ({
-  ...{ host: site.a, url: `http://${backend}:${BACKEND_PORT}/1k` },
+  host: site.a,
+  url: `http://${backend}:${BACKEND_PORT}/1k`,
   cpuMicros: () => cpuMicrosOf(site.a, AGENT_UID) + cpuMicrosOf(site.b, AGENT_UID),
 });
 

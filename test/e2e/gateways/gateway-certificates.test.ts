@@ -82,7 +82,9 @@ async function expectNothingLost(
 ): Promise<void> {
   const source = new URL("../programs/https-clients.ts", import.meta.url).pathname;
   const job: ClientsJob = {
-    ...{ address: ADDRESS.a, host: HOST, path: "/status/201" },
+    address: ADDRESS.a,
+    host: HOST,
+    path: "/status/201",
     authority: roots,
   };
   const command = ["node", await mesh.hosts.nodeProgram(source), JSON.stringify(job)];

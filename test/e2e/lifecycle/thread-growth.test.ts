@@ -118,7 +118,11 @@ describe.skipIf(!can)("data threads", () => {
     const syslog = { host: (await mesh.vipOf("syslog.default.mesh")).vip4, port: 514 };
     const sizes = Array.from({ length: 250 }, (_, i) => i + 1);
     const datagrams = client.run((kit, options) => kit.datagrams(options), {
-      ...{ ...syslog, socket: "syslog", sizes, gapMs: 50, withinMs: 60_000 },
+      ...syslog,
+      socket: "syslog",
+      sizes,
+      gapMs: 50,
+      withinMs: 60_000,
     });
     for (let round = 0; round < 2; round++) {
       await Promise.all(HOSTS.map((host) => mesh.loadThread(host, 0)));

@@ -95,7 +95,10 @@ test("a tap through one server covers an agent connected to the other", async ()
   );
   expect(stderr).toContain("covering 1 of 1 hosts");
   const call = {
-    ...{ host: "b", method: "GET", path: "/status/404", response_code: 404 },
+    host: "b",
+    method: "GET",
+    path: "/status/404",
+    response_code: 404,
     downstream_peer_identity: expect.stringMatching(/\/sa\/client$/),
     upstream_peer_identity: expect.stringMatching(/\/sa\/backend$/),
   };

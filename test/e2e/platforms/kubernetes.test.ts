@@ -28,7 +28,8 @@ const API = "http://api.orders.svc.cluster.local:8000/";
 
 const sliceOf = (port: number, ready = true) => ({
   metadata: { name: `api-${port}`, labels: { "kubernetes.io/service-name": "api" } },
-  ...{ addressType: "IPv4", ports: [{ name: "web", port }] },
+  addressType: "IPv4",
+  ports: [{ name: "web", port }],
   endpoints: [{ addresses: [ADDRESS.c], conditions: { ready } }],
 });
 

@@ -27,13 +27,11 @@ const V2 = "/sys/fs/cgroup";
 /** Every task of this network gets the same address. */
 const CNI_ADDRESS = "10.79.9.2";
 const CNI_NETWORK = {
-  ...{
-    cniVersion: "0.4.0",
-    name: "tasks",
-    type: "bridge",
-    bridge: "mesos0",
-    isDefaultGateway: true,
-  },
+  cniVersion: "0.4.0",
+  name: "tasks",
+  type: "bridge",
+  bridge: "mesos0",
+  isDefaultGateway: true,
   ipam: { type: "static", addresses: [{ address: `${CNI_ADDRESS}/24`, gateway: "10.79.9.1" }] },
 };
 const rule = (name: string): string => `

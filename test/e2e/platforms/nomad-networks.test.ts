@@ -52,13 +52,11 @@ function jobOf(name: string, { host, driver, mode, config, to }: Form) {
       ? { image: IMAGE, entrypoint: ["/node"], volumes: [`${NODE}:/node:ro`], ...config }
       : { command: NODE };
   const task = {
-    ...{
-      Name: "app",
-      Driver: driver,
-      Env: { NAME: name },
-      KillTimeout: 1e8,
-      RestartPolicy: { Delay: 1e8 },
-    },
+    Name: "app",
+    Driver: driver,
+    Env: { NAME: name },
+    KillTimeout: 1e8,
+    RestartPolicy: { Delay: 1e8 },
     Config: { ...how, args: ["-e", TASK_APP] },
     Resources: { CPU: 20, MemoryMB: 200 },
   };
@@ -88,8 +86,10 @@ plugin "raw_exec" { config { enabled = true } }
 plugin "docker" { config { infra_image = "${IMAGE}" volumes { enabled = true } gc { image = false } } }`;
 
 const DOCKER_CONFIG = {
-  ...{ "storage-driver": "vfs", "cgroup-parent": `/${ROOT}` },
-  ...{ "exec-opts": ["native.cgroupdriver=cgroupfs"], "deprecated-key-path": "/run/key.json" },
+  "storage-driver": "vfs",
+  "cgroup-parent": `/${ROOT}`,
+  "exec-opts": ["native.cgroupdriver=cgroupfs"],
+  "deprecated-key-path": "/run/key.json",
 };
 /** The image has `sleep`, for Nomad's pause container, and the libraries of Node. */
 const IMPORT_IMAGE = `tar -ch /usr/bin/sleep $(ldd /usr/bin/sleep ${NODE} | grep -o '/[^ ]* (' | tr -d '(' | sort -u) 2>/dev/null |

@@ -49,14 +49,18 @@ spec: { selector: { matchLabels: { app: front } }, rules: [{ to: [{ operation: {
 function jobOf(name: string, hasCheck: boolean) {
   const check = { Type: "http", Path: "/health", Interval: 1e9, Timeout: 5e9 };
   const task = {
-    ...{ Name: "app", Driver: "raw_exec", Env: { NAME: name } },
+    Name: "app",
+    Driver: "raw_exec",
+    Env: { NAME: name },
     Config: {
       command: spawnSync("which", ["node"]).stdout.toString().trim(),
       args: ["-e", TASK_APP],
     },
   };
   const group = {
-    ...{ Name: "main", Tasks: [task], Networks: [{ DynamicPorts: [{ Label: "http" }] }] },
+    Name: "main",
+    Tasks: [task],
+    Networks: [{ DynamicPorts: [{ Label: "http" }] }],
     Services: [
       {
         Name: `${name}-found`,

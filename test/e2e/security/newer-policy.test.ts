@@ -27,9 +27,17 @@ async function store(documents: readonly ResourceDocument[]): Promise<void> {
   const opened = new SqliteStore({ path: `${mesh.stateOf("server")}/store.sqlite`, epoch: 1 });
   const { version } = await opened.state();
   const committed = await opened.commit({
-    ...{ expectVersion: version, put: documents, remove: [], putHosts: [], removeHosts: [] },
-    ...{ putDiscovered: [], removeDiscovered: [], putAllocations: [] },
-    ...{ user: "a newer server", actions: ["apply"], atMs: 0 },
+    expectVersion: version,
+    put: documents,
+    remove: [],
+    putHosts: [],
+    removeHosts: [],
+    putDiscovered: [],
+    removeDiscovered: [],
+    putAllocations: [],
+    user: "a newer server",
+    actions: ["apply"],
+    atMs: 0,
   });
   expect(committed.ok).toBe(true);
   await opened.close();

@@ -72,7 +72,8 @@ async function callAll(port: string, format: "binary" | "text") {
     small: await unary(echo, "x"),
     large: await unary(echo, "x".repeat(3_000_000)),
     fail: await unary(fail, "x"),
-    ...{ texts, end: (await stream.status).code },
+    texts,
+    end: (await stream.status).code,
   };
 }
 
@@ -100,7 +101,8 @@ for (const format of ["binary", "text"] as const)
       small: { text: 1, code: "OK" },
       large: { text: 3_000_000, code: "OK" },
       fail: { code: "FAILED_PRECONDITION", message: "50 % é" },
-      ...{ texts: ["again", "again"], end: "OK" },
+      texts: ["again", "again"],
+      end: "OK",
     });
   });
 

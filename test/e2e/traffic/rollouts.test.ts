@@ -157,7 +157,9 @@ describe.skipIf(!can)(`a Rollout with up to ${REQUESTS_MAX} requests`, () => {
     });
     const { sinceMs, weight, phase } = after;
     expect({ sinceMs, weight, phase }).toEqual({
-      ...{ sinceMs: before?.sinceMs ?? 0, weight: 50, phase: "running" },
+      sinceMs: before?.sinceMs ?? 0,
+      weight: 50,
+      phase: "running",
     });
     await expectSameVersions();
     await mesh.meshctl("rollout", "promote", "shop");

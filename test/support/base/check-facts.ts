@@ -22,10 +22,19 @@ export const listening = (port: number, more: Partial<Listening> = {}): Listenin
 
 export const agentFacts = (more: Partial<AgentFacts> = {}): AgentFacts => ({
   status: {
-    ...{ agentVersion: "1.0.0", host: "vm1", pid: AGENT.pid, uptimeSeconds: 3_600 },
-    ...{ epoch: 1, version: 7, snapshotFrom: "server", workers: 2, threadsReplaced: 0 },
+    agentVersion: "1.0.0",
+    host: "vm1",
+    pid: AGENT.pid,
+    uptimeSeconds: 3_600,
+    epoch: 1,
+    version: 7,
+    snapshotFrom: "server",
+    workers: 2,
+    threadsReplaced: 0,
     server: { url: "https://10.0.0.5:15010", isConnected: true, lastError: undefined },
-    ...{ openConnections: 3, io: "io_uring", problems: [] },
+    openConnections: 3,
+    io: "io_uring",
+    problems: [],
     workersMax: 2,
     oldProcesses: [],
     oldProcessesMax: 4,
@@ -42,12 +51,19 @@ export const agentFacts = (more: Partial<AgentFacts> = {}): AgentFacts => ({
     },
   },
   snapshot: {
-    ...{ epoch: 1, version: 7, trustDomain: "mesh.test", outboundPolicy: "allow_any" },
+    epoch: 1,
+    version: 7,
+    trustDomain: "mesh.test",
+    outboundPolicy: "allow_any",
     host: { name: "vm1", identity: hostIdentity, addresses: ["10.0.0.9"] },
     workloads: [
       {
-        ...{ name: "reviews-v1", namespace: "default", identity: IDENTITY },
-        ...{ serviceAccount: "reviews", labels: {}, outboundPort: 15_101 },
+        name: "reviews-v1",
+        namespace: "default",
+        identity: IDENTITY,
+        serviceAccount: "reviews",
+        labels: {},
+        outboundPort: 15_101,
         selector: { is: "uid", uid: APP_UID },
         ports: [
           {
@@ -61,15 +77,22 @@ export const agentFacts = (more: Partial<AgentFacts> = {}): AgentFacts => ({
         authorization: { deny: [], allow: [] },
       },
     ],
-    ...{ services: [], clusters: [], endpoints: [] },
+    services: [],
+    clusters: [],
+    endpoints: [],
   },
   certificates: [],
   members: {
     observer: "vm1",
     members: [
       {
-        ...{ name: "vm2", address: "10.0.0.8", status: "alive", sinceMs: 1, incarnation: 1 },
-        ...{ isDown: false, rttMs: 1 },
+        name: "vm2",
+        address: "10.0.0.8",
+        status: "alive",
+        sinceMs: 1,
+        incarnation: 1,
+        isDown: false,
+        rttMs: 1,
       },
     ],
   },
@@ -80,22 +103,36 @@ export const agentFacts = (more: Partial<AgentFacts> = {}): AgentFacts => ({
 
 const hostIdentity = "spiffe://mesh.test/ns/ironmesh-system/sa/host.vm1";
 const certificate = (identity: string) => ({
-  ...{ identity, flaw: undefined },
+  identity,
+  flaw: undefined,
   notBeforeMs: NOW_MS - 6 * HOUR_MS,
   notAfterMs: NOW_MS + 18 * HOUR_MS,
 });
 
 export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
-  ...{ nowMs: NOW_MS, isRoot: true, version: "1.0.0", options: parseAgentOptions([]) },
+  nowMs: NOW_MS,
+  isRoot: true,
+  version: "1.0.0",
+  options: parseAgentOptions([]),
   host: {
-    ...{ name: "vm1", architecture: "x64", cores: 2, namespaces: [] },
-    ...{ memoryBytes: 8e9, memoryFreeBytes: 4e9, memoryLimitBytes: undefined },
-    ...{ files: { open: 1_000, max: 1_000_000 }, diskFreeBytes: 5e9 },
+    name: "vm1",
+    architecture: "x64",
+    cores: 2,
+    namespaces: [],
+    memoryBytes: 8e9,
+    memoryFreeBytes: 4e9,
+    memoryLimitBytes: undefined,
+    files: { open: 1_000, max: 1_000_000 },
+    diskFreeBytes: 5e9,
   },
   kernel: {
-    ...{ release: "6.1.0-28-amd64", hasIpv6: true, uringDisabled: 0, synCookies: 1 },
+    release: "6.1.0-28-amd64",
+    hasIpv6: true,
+    uringDisabled: 0,
+    synCookies: 1,
     isSelinuxEnforcing: false,
-    ...{ portRange: [32_768, 60_999], reservedPorts: "" },
+    portRange: [32_768, 60_999],
+    reservedPorts: "",
     conntrack: { count: 100, max: 262_144, dropped: 0, evicted: 0 },
   },
   processes: [
@@ -115,18 +152,25 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
   agentPids: [AGENT.pid],
   units: [
     {
-      ...{ name: "ironmesh-agent.service", active: "active", enabled: "enabled" },
-      ...{ result: "success", restarts: 0 },
+      name: "ironmesh-agent.service",
+      active: "active",
+      enabled: "enabled",
+      result: "success",
+      restarts: 0,
     },
   ],
   files: {
     ok: true,
     value: {
-      ...{ host: "vm1", trustDomain: "mesh.test", servers: ["https://10.0.0.5:15010"] },
+      host: "vm1",
+      trustDomain: "mesh.test",
+      servers: ["https://10.0.0.5:15010"],
       directory: { path: STATE_DIR, uid: AGENT.uid, mode: 0o700 },
       files: [{ path: `${STATE_DIR}/host.json`, uid: AGENT.uid, mode: 0o600 }],
       roots: [{ sha256: "ab".repeat(32), notAfterMs: NOW_MS + 3_650 * 24 * HOUR_MS }],
-      ...{ rootsPem: "", own: { cert: "", key: "" }, damaged: [] },
+      rootsPem: "",
+      own: { cert: "", key: "" },
+      damaged: [],
       certificates: [certificate(hostIdentity), certificate(IDENTITY)],
     },
   },
@@ -143,9 +187,12 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
     },
   ],
   names: {
-    ...{ resolvers: ["10.0.0.1"], refusal: undefined, byResolved: undefined },
+    resolvers: ["10.0.0.1"],
+    refusal: undefined,
+    byResolved: undefined,
     mesh: {
-      ...{ name: "reviews.default.mesh", expected: "240.240.0.2" },
+      name: "reviews.default.mesh",
+      expected: "240.240.0.2",
       result: { is: "answer", code: "NOERROR", addresses: ["240.240.0.2"] },
     },
     external: [{ resolver: "10.0.0.1", result: { is: "answer", code: "NOERROR", addresses: [] } }],
@@ -160,14 +207,12 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
 /** A host that has not joined and is ready to join. */
 export const bareFacts = (more: Partial<Facts> = {}): Facts =>
   healthyFacts({
-    ...{
-      sockets: [],
-      agent: undefined,
-      agentPids: [],
-      units: undefined,
-      files: undefined,
-      servers: [],
-    },
+    sockets: [],
+    agent: undefined,
+    agentPids: [],
+    units: undefined,
+    files: undefined,
+    servers: [],
     names: { ...healthyFacts().names, mesh: undefined },
     redirect: undefined,
     dryRun: { ok: true, value: { is: "works", backend: "nft" } },

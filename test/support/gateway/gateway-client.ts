@@ -22,7 +22,9 @@ export async function requestGatewayAt(
     isPlain === true
       ? net.connect(port, to ?? "127.0.0.1")
       : tls.connect({
-          ...{ port, host: to ?? "127.0.0.1", servername: name },
+          port,
+          host: to ?? "127.0.0.1",
+          servername: name,
           ...(as === undefined ? {} : { cert: as.certificates.join("\n"), key: as.keyPem }),
           ...options,
         });

@@ -199,7 +199,9 @@ export function compileFor(
     epoch: 1,
     version: 1,
     mesh: {
-      ...{ trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
+      trustDomain: "mesh",
+      rootNamespace: "istio-system",
+      outboundPolicy: "allow_any",
       gateways: ["spiffe://mesh/ns/istio-system/sa/edge"],
     },
     host: { name: host, addresses: [hostAddresses[host] ?? ""] },

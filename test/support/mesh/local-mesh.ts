@@ -48,7 +48,11 @@ async function load(file: string, meshPort: number): Promise<Snapshot | undefine
     return undefined;
   }
   const { snapshot, problems } = compile({
-    ...{ epoch: 1, version: 1, host, resources, ...catalog.value },
+    epoch: 1,
+    version: 1,
+    host,
+    resources,
+    ...catalog.value,
     mesh: { trustDomain: "mesh.local", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
     slots: new SlotAllocator(64, 16_384).draft(),
     ports: new PortAllocator().draft(),

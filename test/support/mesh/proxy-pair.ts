@@ -16,7 +16,9 @@ const app = { address: "127.0.0.1", port: Number(appPort) };
 const [declared] = serverWorkload().ports;
 if (declared === undefined) throw new Error("the fixture has a port");
 const port = {
-  ...{ ...declared, appAddress: app.address, appPort: app.port },
+  ...declared,
+  appAddress: app.address,
+  appPort: app.port,
   ...portProtocol(spoken ?? "http", undefined, app.port),
 };
 const server = realPlane(loop, "server", { workloads: [serverWorkload({ ports: [port] })] }, onBug);

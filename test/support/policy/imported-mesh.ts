@@ -58,7 +58,9 @@ export function authorizerOf(
     kind: "Workload",
     metadata: { name, namespace: "default" },
     spec: {
-      ...{ hosts: ["vm"], serviceAccount: name, process: { user: name } },
+      hosts: ["vm"],
+      serviceAccount: name,
+      process: { user: name },
       services: [{ name, ports: [{ port: 8_000 + i }] }],
     },
   }));

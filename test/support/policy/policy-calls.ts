@@ -37,10 +37,19 @@ export const PLAINTEXT_CLIENT: Caller = { identity: undefined, address: "192.0.2
 export type Policies = Record<string, AuthorizationPolicySpec>;
 
 const providerNamed = (name: string, failsOpen: boolean): ExtAuthzProvider => ({
-  ...{ name, failsOpen, host: "gate.default.mesh", port: 9000 },
-  ...{ timeoutMs: 1_000, statusOnError: 403, form: "http", pathPrefix: "", includedHeaders: [] },
-  ...{ added: [["x-asked-as", name]], toUpstreamOnAllow: [] },
-  ...{ toClientOnAllow: [], toClientOnDeny: [] },
+  name,
+  failsOpen,
+  host: "gate.default.mesh",
+  port: 9000,
+  timeoutMs: 1_000,
+  statusOnError: 403,
+  form: "http",
+  pathPrefix: "",
+  includedHeaders: [],
+  added: [["x-asked-as", name]],
+  toUpstreamOnAllow: [],
+  toClientOnAllow: [],
+  toClientOnDeny: [],
 });
 /** The declared ext_authz providers. A CUSTOM policy may also name an undeclared one. */
 export const PROVIDERS = [providerNamed("gate", false), providerNamed("open", true)];

@@ -38,9 +38,15 @@ export async function startLoginIssuer(
   const pem = isSecure ? await testServerPem(["localhost"]) : undefined;
   const issuer: LoginIssuer = {
     settings: {
-      ...{ issuer: url, clientId: CLIENT.id, clientSecret: CLIENT.secret, urls },
-      ...{ scopes: ["email", "profile"], groupsClaim: "groups", caPem: pem?.certificatePem },
-      ...{ sessionSeconds: 3_600, hasDeviceFlow: true },
+      issuer: url,
+      clientId: CLIENT.id,
+      clientSecret: CLIENT.secret,
+      urls,
+      scopes: ["email", "profile"],
+      groupsClaim: "groups",
+      caPem: pem?.certificatePem,
+      sessionSeconds: 3_600,
+      hasDeviceFlow: true,
     },
     key,
     forge: undefined,

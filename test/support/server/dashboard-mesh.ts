@@ -15,13 +15,16 @@ const HOUR_MS = 3_600_000;
 export const HOSTILE_TEXT = "<img src=x onerror=alert(1)>\u202egnp";
 
 export const policy = (name: string, spec: object, namespace = "default") => ({
-  ...{ apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" },
-  ...{ metadata: { name, namespace }, spec },
+  apiVersion: "security.istio.io/v1",
+  kind: "AuthorizationPolicy",
+  metadata: { name, namespace },
+  spec,
 });
 
 /** Every secret in these resources begins with `s3cret`. */
 export const route = (timeout: string, key = "s3cret-1", name = "orders") => ({
-  ...{ apiVersion: "networking.istio.io/v1", kind: "VirtualService" },
+  apiVersion: "networking.istio.io/v1",
+  kind: "VirtualService",
   metadata: { name, namespace: "default" },
   spec: {
     hosts: ["orders"],
@@ -47,8 +50,14 @@ export function reportOf(
   }));
   const own = { identity: hostIdentity(TRUST_DOMAIN, host), notAfterMs: Date.now() + 20 * HOUR_MS };
   return {
-    ...{ uptimeSeconds: 7_200, loadAverage: 0.42, cores: 4, residentBytes: 34e6, threads: 1 },
-    ...{ openConnections: 12, problems: [], certificates: [own, ...held] },
+    uptimeSeconds: 7_200,
+    loadAverage: 0.42,
+    cores: 4,
+    residentBytes: 34e6,
+    threads: 1,
+    openConnections: 12,
+    problems: [],
+    certificates: [own, ...held],
     redirect: { backend: "iptables", mode: "declared", isApplied: true },
     ...more,
   };
@@ -103,12 +112,24 @@ export async function addAbsentHosts(mesh: ReportingMesh, count: number): Promis
   const path = embeddedFile(dirname(mesh.registry.operatorTokenFile));
   const store = new SqliteStore({ path, epoch: 0 });
   const putHosts = Array.from({ length: count }, (_, i) => ({
-    ...{ name: `web-${i}`, addresses: [`10.1.${i >> 8}.${i & 255}`], areAddressesPinned: true },
-    ...{ serviceAccounts: ["default/web"], joinedAtMs: Date.now(), memberSinceMs: 0 },
+    name: `web-${i}`,
+    addresses: [`10.1.${i >> 8}.${i & 255}`],
+    areAddressesPinned: true,
+    serviceAccounts: ["default/web"],
+    joinedAtMs: Date.now(),
+    memberSinceMs: 0,
   }));
   await store.commit({
-    ...{ put: [], remove: [], putHosts, removeHosts: [], putAllocations: [], putDiscovered: [] },
-    ...{ removeDiscovered: [], user: "test", actions: ["add hosts"], atMs: Date.now() },
+    put: [],
+    remove: [],
+    putHosts,
+    removeHosts: [],
+    putAllocations: [],
+    putDiscovered: [],
+    removeDiscovered: [],
+    user: "test",
+    actions: ["add hosts"],
+    atMs: Date.now(),
     expectVersion: (await store.position()).version,
   });
   await store.close();

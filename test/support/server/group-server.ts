@@ -39,7 +39,8 @@ export class GroupServer {
       { stateDir, listen, advertise: ["127.0.0.1"], trustDomain: TRUST_DOMAIN, ...more },
       {
         clock: { nowMs: () => clock.nowMs() + server.#aheadMs, wallMs: () => clock.wallMs() },
-        ...{ timers, log: SILENT_LOG },
+        timers,
+        log: SILENT_LOG,
       },
     );
     return server;
@@ -79,8 +80,12 @@ export class GroupServer {
     more: { [K in keyof TokenRequest]?: TokenRequest[K] | undefined } = {},
   ): Promise<string> {
     const made = await this.operate<{ token: string }>("POST", "/v1/tokens", {
-      ...{ host: "web-*", serviceAccounts: ["default/web"], ttlSeconds: 3_600 },
-      ...{ labels: { role: "web" }, group: { name: "web", hostsMax: 3 }, ...more },
+      host: "web-*",
+      serviceAccounts: ["default/web"],
+      ttlSeconds: 3_600,
+      labels: { role: "web" },
+      group: { name: "web", hostsMax: 3 },
+      ...more,
     });
     if (made.status !== 200) throw new Error(JSON.stringify(made.body));
     return made.body.token;

@@ -12,8 +12,11 @@ type Topics = Parameters<typeof shareRoutes>[1];
 type Handler = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
 
 export const verified = (identity: string): Peer => ({
-  ...{ is: "verified", identity, serial: "1" },
-  ...{ notBeforeMs: 0, notAfterMs: 0 },
+  is: "verified",
+  identity,
+  serial: "1",
+  notBeforeMs: 0,
+  notAfterMs: 0,
 });
 export const urlOf = (name: string): string => `https://${name}:15010`;
 export const idOf = (name: string): string => Buffer.from(name).toString("hex").padStart(16, "0");
@@ -30,7 +33,10 @@ export class LinkedServers {
   othersOf(name: string): OtherServers {
     const { clock } = this;
     return new OtherServers({
-      ...{ ownId: idOf(name), clock, timers: clock, ownUrls: () => [urlOf(name)] },
+      ownId: idOf(name),
+      clock,
+      timers: clock,
+      ownUrls: () => [urlOf(name)],
       servers: () => this.listed.filter(([first]) => first !== name).map((all) => all.map(urlOf)),
       post: async (url, body) => {
         this.sent.push(`${name}>${url.hostname}${url.pathname}`);

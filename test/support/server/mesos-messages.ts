@@ -72,8 +72,12 @@ function statusOf({
   containerId,
 }: TestTask) {
   return {
-    ...{ task_id: { value: id }, state, source: "SOURCE_EXECUTOR", agent_id: { value: agent } },
-    ...{ timestamp: 1_750_000_000.25, healthy },
+    task_id: { value: id },
+    state,
+    source: "SOURCE_EXECUTOR",
+    agent_id: { value: agent },
+    timestamp: 1_750_000_000.25,
+    healthy,
     container_status: {
       container_id: containerId ?? { value: containerOf(id) },
       network_infos: [{ ip_addresses: [{ protocol: "IPv4", ip_address: containerIp ?? agent }] }],
@@ -86,7 +90,10 @@ export function taskOf(task: TestTask) {
   const { allocated = ports.map(({ number }) => number) } = task;
   const range = allocated.map((number) => ({ begin: number, end: number }));
   return {
-    ...{ name, task_id: { value: id }, framework_id: frameworkId(task), state },
+    name,
+    task_id: { value: id },
+    framework_id: frameworkId(task),
+    state,
     agent_id: { value: agent },
     resources: [
       { name: "cpus", type: "SCALAR", scalar: { value: 0.1 } },
@@ -95,7 +102,8 @@ export function taskOf(task: TestTask) {
     statuses: state === "TASK_STAGING" ? [] : [statusOf(task)],
     labels: labelsOf(task.labels),
     discovery: {
-      ...{ visibility: "FRAMEWORK", name },
+      visibility: "FRAMEWORK",
+      name,
       ports: {
         ports: ports.map((port) => ({ protocol: "tcp", ...port, labels: labelsOf(port.labels) })),
       },
@@ -106,20 +114,27 @@ export function taskOf(task: TestTask) {
 }
 
 const agentInfo = (address: string) => ({
-  ...{ hostname: "only-the-cluster-resolves.this", port: 5051 },
+  hostname: "only-the-cluster-resolves.this",
+  port: 5051,
   id: { value: address },
 });
 const agentOf = (address: string) => ({
-  ...{ agent_info: agentInfo(address), active: true, version: "1.11.0" },
+  agent_info: agentInfo(address),
+  active: true,
+  version: "1.11.0",
   pid: `slave(1)@${address}:5051`,
 });
 const frameworkInfo = (principal: string) => ({
-  ...{ user: "root", name: "marathon", principal },
+  user: "root",
+  name: "marathon",
+  principal,
   id: frameworkId({ principal }),
 });
 const frameworkOf = (principal: string) => ({
   framework_info: frameworkInfo(principal),
-  ...{ active: true, connected: true, recovered: false },
+  active: true,
+  connected: true,
+  recovered: false,
 });
 
 export interface TestCluster {

@@ -13,7 +13,9 @@ export function workloadOf(ref: string, host: string, services = [ref.split("/")
   const name = ref.split("/")[1];
   const portsOf = (i: number) => [{ port: 80, targetPort: 8_080 + i, protocol: "HTTP" }];
   const spec = {
-    ...{ hosts: [host], serviceAccount: name, process: { uid: 20_000 } },
+    hosts: [host],
+    serviceAccount: name,
+    process: { uid: 20_000 },
     services: services.map((one, i) => ({ name: one, ports: portsOf(i) })),
   };
   return documentOf("ironmesh.dev/v1/Workload", ref, spec, { app: name });
@@ -57,8 +59,14 @@ export const refusalOf = (
   path: string,
   changes: Partial<DecisionRecord> = {},
 ): DecisionRecord => ({
-  ...{ id: `${hostTag("vm2")}-00001-1`, cause: "authorization", by: "bank/callers" },
-  ...{ firstAtMs: 1, lastAtMs: 1, times: 1, epoch: 1, version: 1 },
+  id: `${hostTag("vm2")}-00001-1`,
+  cause: "authorization",
+  by: "bank/callers",
+  firstAtMs: 1,
+  lastAtMs: 1,
+  times: 1,
+  epoch: 1,
+  version: 1,
   from: { identity: identityOf("shop/cart"), address: "10.0.0.1" },
   to: { workload: "bank/pay", service: "pay.bank.mesh", address: "10.0.0.2", port: 8_080 },
   request: { method, path, host: "pay", headers: [], notRecorded: [] },

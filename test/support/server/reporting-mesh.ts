@@ -80,9 +80,17 @@ export class ReportingMesh {
     const { version } = await store.position();
     for (let i = 0; i < versions; i++)
       await store.commit({
-        ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
-        ...{ user, actions: linesOf(i), atMs: Date.now() },
-        ...{ putDiscovered, removeDiscovered: [], expectVersion: version + i },
+        put: [],
+        remove: [],
+        putHosts: [],
+        removeHosts: [],
+        putAllocations: [],
+        user,
+        actions: linesOf(i),
+        atMs: Date.now(),
+        putDiscovered,
+        removeDiscovered: [],
+        expectVersion: version + i,
       });
     await store.close();
   }

@@ -113,7 +113,8 @@ function workloadOf(title: string, i: number) {
   const [namespace, name] = title.split("/");
   const services = [{ name, ports: [{ port: 80, targetPort: 8_000 + i, protocol: "HTTP" }] }];
   return {
-    ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload" },
+    apiVersion: "ironmesh.dev/v1",
+    kind: "Workload",
     metadata: { name, namespace, labels: { app: name, version: "v1" } },
     spec: { hosts: [hostOf(title)], serviceAccount: name, process: { uid: 30_000 + i }, services },
   };
@@ -126,7 +127,8 @@ function policiesOf(calls: readonly Call[]) {
     const [namespace, app] = title.split("/");
     const principals = own.map(({ from }) => `${TRUST_DOMAIN}/ns/${from.replace("/", "/sa/")}`);
     return {
-      ...{ apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" },
+      apiVersion: "security.istio.io/v1",
+      kind: "AuthorizationPolicy",
       metadata: { name: `to-${app}`, namespace },
       spec: { selector: { matchLabels: { app } }, rules: [{ from: [{ source: { principals } }] }] },
     };
@@ -158,17 +160,27 @@ function recalled(
     const [address, port] = ["10.0.0.1", 8_000 + names.indexOf(call.to)];
     return PATHS.map((path, i): FailedCall | DecisionRecord => {
       const decision: DecisionRecord = {
-        ...{ id: `${hostTag(host)}-0000${i}-${c}`, cause: "authorization", epoch: 1, version: 1 },
+        id: `${hostTag(host)}-0000${i}-${c}`,
+        cause: "authorization",
+        epoch: 1,
+        version: 1,
         by: `${destination.namespace}/to-${destination.workload}`,
-        ...{ firstAtMs: nowMs - MINUTE_MS, lastAtMs: nowMs - 1_000 * i, times: 1_200 >> (4 * i) },
+        firstAtMs: nowMs - MINUTE_MS,
+        lastAtMs: nowMs - 1_000 * i,
+        times: 1_200 >> (4 * i),
         from: { identity: source.identity, address },
         to: { workload: call.to, service, address, port },
         request: { method: "POST", path, host: destination.workload, headers: [], notRecorded: [] },
       };
       if (kind === "refusals") return decision;
       return {
-        ...{ id: `${c}-${i}`, agoMs: 1_000 * i, protocol: "http", method: "POST", path },
-        ...{ durationMs: 3 + 40 * i, endpoint: `${address}:${port}` },
+        id: `${c}-${i}`,
+        agoMs: 1_000 * i,
+        protocol: "http",
+        method: "POST",
+        path,
+        durationMs: 3 + 40 * i,
+        endpoint: `${address}:${port}`,
         requestId: `7d1f6c0${i}-52be-4c1a-9a37-0e6b8f4d2c91`,
         traceId: i === 0 ? "0af7651916cd43dd8448eb211c80319c" : undefined,
         ...(isRefused
@@ -194,7 +206,10 @@ function sampleOf(call: Call, minutesAgo: number, overMs: number): EdgeSample {
   const refused = call.trouble === "refused" && minutesAgo < 90 ? requests - failed : 0;
   const slow = Math.round(requests * (isFailing ? 0.12 : 0.06 + 0.05 * load));
   return sample("", "", {
-    ...{ source, destination, requests, failed },
+    source,
+    destination,
+    requests,
+    failed,
     service: `${destination.workload}.${destination.namespace}.mesh`,
     security: call.trouble === "plaintext" ? "none" : "mutual_tls",
     failedResponses: [

@@ -76,7 +76,9 @@ export class TracedMesh extends DocumentMesh {
     ]);
     plane.context.traceGate = new ExternalTraceLimiter(plane.deps);
     plane.context.tracer = new Tracer({
-      ...{ proxy: plane, exporter, random: new SeededRandom(seed + 10) },
+      proxy: plane,
+      exporter,
+      random: new SeededRandom(seed + 10),
       preciseWallMs: () => this.clock.wallMs(),
       variable: (name) => environment.get(name),
     });

@@ -90,7 +90,10 @@ export const probeRunsOf = (
       (probe.by ?? EACH)
         .filter(([, way]) => ways.includes(way))
         .map(([caller, way]) => ({
-          ...{ program, probe, caller, way },
+          program,
+          probe,
+          caller,
+          way,
           title: `${program.name}: ${probe.what}, by ${caller} to ${way}`,
         })),
     ),

@@ -65,7 +65,8 @@ const recipe = (
   suite = "bookworm",
   more: readonly string[] = [],
 ): ImageRecipe => ({
-  ...{ name, suite },
+  name,
+  suite,
   packages: [...run.flatMap(({ packages }) => packages), "dnsmasq-base", ...more],
   disabled: run.flatMap(({ services }) => services).map((unit) => unit.replace(/@.*/, "")),
 });

@@ -54,12 +54,20 @@ async function withListener(
   await loop.start();
   const listener = mesh.listen(fd.value, acceptor, leaf);
   const target: MeshTarget = {
-    ...{ is: "mesh" as const, address: "127.0.0.1", port, serverName: NAME, as: ACCOUNT },
-    ...{ alpn: MESH_ALPN_OPAQUE, peers: [ACCOUNT] },
+    is: "mesh" as const,
+    address: "127.0.0.1",
+    port,
+    serverName: NAME,
+    as: ACCOUNT,
+    alpn: MESH_ALPN_OPAQUE,
+    peers: [ACCOUNT],
   };
   try {
     await run({
-      ...{ port, refused, refusedPeers, pending: () => mesh.handshakes },
+      port,
+      refused,
+      refusedPeers,
+      pending: () => mesh.handshakes,
       dial: (handler) => void mesh.dial(target, handler),
     });
   } finally {

@@ -6,7 +6,9 @@ import { withoutLoops } from "./ext-authz.ts";
 
 test("two ext_authz providers that protect each other do not form a loop", () => {
   const services = ["gate", "opa", "shop"].map((name) => ({
-    ...{ name, namespace: name, host: `${name}.${name}.mesh` },
+    name,
+    namespace: name,
+    host: `${name}.${name}.mesh`,
   }));
   const authority = (name: string) =>
     ({ name, host: `${name}.${name}.mesh`, port: 9191 }) as ExtAuthzProvider;

@@ -55,7 +55,9 @@ describe("a CheckRequest", () => {
     const destination = { address: "fd00::1", port: 8080, identity: undefined };
     const head = headOf(text);
     const input = {
-      ...{ head, target: head.target, fields: fieldsOf(head) },
+      head,
+      target: head.target,
+      fields: fieldsOf(head),
       source: peer,
       destination,
       wallMs: 1_766_500_000_250,

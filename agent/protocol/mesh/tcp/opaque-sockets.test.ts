@@ -121,8 +121,12 @@ async function connected() {
   client.stream = streamsOf(own).dial(
     {
       is: "mesh",
-      ...{ address: "127.0.0.1", port: middle.port, as: A, serverName: NAME },
-      ...{ alpn: MESH_ALPN_OPAQUE, peers: [B] },
+      address: "127.0.0.1",
+      port: middle.port,
+      as: A,
+      serverName: NAME,
+      alpn: MESH_ALPN_OPAQUE,
+      peers: [B],
     },
     client,
   );

@@ -143,8 +143,13 @@ test("two providers are checked in order, and both must allow", () => {
 
 test("a request that then queues at a concurrency limit is not checked again, and keeps its changes", () => {
   const concurrencyLimit = {
-    ...{ name: "default/one", maxRequests: 1, queueRequests: 9, queueMs: 5_000, weights: [] },
-    ...{ slot: 500, callerSlots: [505, 510, 515, 520] },
+    name: "default/one",
+    maxRequests: 1,
+    queueRequests: 9,
+    queueMs: 5_000,
+    weights: [],
+    slot: 500,
+    callerSlots: [505, 510, 515, 520],
   };
   const { hop, checks } = withExtAuthz(
     allows("x-role: guest\r\n"),

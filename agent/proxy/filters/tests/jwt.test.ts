@@ -198,13 +198,24 @@ test("a request that is verified again after a key change counts once against th
   const jwksUri = `${ISSUER}/keys`;
   const limits = {
     concurrencyLimit: {
-      ...{ name: "default/one", maxRequests: 1, queueRequests: 9, queueMs: 5_000, weights: [] },
-      ...{ slot: 500, callerSlots: [505, 510, 515, 520] },
+      name: "default/one",
+      maxRequests: 1,
+      queueRequests: 9,
+      queueMs: 5_000,
+      weights: [],
+      slot: 500,
+      callerSlots: [505, 510, 515, 520],
     },
     rateLimits: [
       {
-        ...{ name: "default/two", to: [], byIdentity: false, byHeader: undefined, slot: 200 },
-        ...{ requests: 2, perMs: 60_000, burst: 2 },
+        name: "default/two",
+        to: [],
+        byIdentity: false,
+        byHeader: undefined,
+        slot: 200,
+        requests: 2,
+        perMs: 60_000,
+        burst: 2,
       },
     ],
   };

@@ -28,8 +28,13 @@ const tokenRules = compileTokenRules(
   "istio-system",
 );
 const limitOf = (maxRequests: number) => ({
-  ...{ name: "default/one", maxRequests, queueRequests: 100, queueMs: 60_000, weights: [] },
-  ...{ slot: 500, callerSlots: [505, 510, 515, 520] },
+  name: "default/one",
+  maxRequests,
+  queueRequests: 100,
+  queueMs: 60_000,
+  weights: [],
+  slot: 500,
+  callerSlots: [505, 510, 515, 520],
 });
 const SLOTS = [500, 501, 505, 506, 510, 511, 515, 516, 520, 521];
 const WHOLE = /\r\n\r\n(x*END)?$/;

@@ -39,7 +39,8 @@ function called(
   const takesGrpcWeb = translates ? (true as const) : undefined;
   const ports = serverWorkload().ports.map((port) => ({
     ...port,
-    ...{ wireProtocol: "http2" as const, takesGrpcWeb },
+    wireProtocol: "http2" as const,
+    takesGrpcWeb,
   }));
   mesh.swapServer({ workloads: [serverWorkload({ ports })] });
   const known = service();

@@ -89,12 +89,22 @@ test("an nft listing is converted into chains with their actions and jumps", () 
   ];
   expect(nftChainsOf({ name: "inet mine", isDormant: false, chains, sets: new Map() })).toEqual([
     {
-      ...{ table: "inet mine", name: "out", hook: "output", type: "nat", priority: -150 },
-      ...{ verdicts: [], calls: ["way"] },
+      table: "inet mine",
+      name: "out",
+      hook: "output",
+      type: "nat",
+      priority: -150,
+      verdicts: [],
+      calls: ["way"],
     },
     {
-      ...{ table: "inet mine", name: "way", hook: undefined, type: undefined, priority: undefined },
-      ...{ verdicts: ["redirect"], calls: [] },
+      table: "inet mine",
+      name: "way",
+      hook: undefined,
+      type: undefined,
+      priority: undefined,
+      verdicts: ["redirect"],
+      calls: [],
     },
   ]);
 });
@@ -125,7 +135,10 @@ test("a DNS probe ignores garbage and wrong ids, and reports a timeout", async (
     const reply = (more: number, data: string) =>
       resolver.send(
         encode({
-          ...{ type: "response", id: (id + more) & 0xffff, flags: 0, questions },
+          type: "response",
+          id: (id + more) & 0xffff,
+          flags: 0,
+          questions,
           answers: [{ type: "A", name, ttl: 1, data }],
         }),
         from.port,

@@ -4,9 +4,16 @@ import type { EdgeView, GraphView, NodeView } from "../../../../agent/api/sessio
 import { DRAWN_EDGES_MAX, type Scope, scoped } from "./graph-scope.ts";
 
 const figures = {
-  ...{ requests: 600, requestsPerSecond: 10, successRatio: 1, refusedRatio: 0 },
-  ...{ p50Ms: 1, p95Ms: 2, p99Ms: 3 },
-  ...{ connectionsPerSecond: 0, sentBytesPerSecond: 0, receivedBytesPerSecond: 0 },
+  requests: 600,
+  requestsPerSecond: 10,
+  successRatio: 1,
+  refusedRatio: 0,
+  p50Ms: 1,
+  p95Ms: 2,
+  p99Ms: 3,
+  connectionsPerSecond: 0,
+  sentBytesPerSecond: 0,
+  receivedBytesPerSecond: 0,
 };
 const FAILING = {
   health: "failing",
@@ -16,8 +23,15 @@ const FAILING = {
 
 /** Source and destination are NAME.NAMESPACE. */
 const edge = (source: string, destination: string, more: Partial<EdgeView> = {}): EdgeView => ({
-  ...{ id: `${source}>${destination}`, source, destination, protocol: "http", mtls: "all" },
-  ...{ health: "ok", figures, problem: undefined, ...more },
+  id: `${source}>${destination}`,
+  source,
+  destination,
+  protocol: "http",
+  mtls: "all",
+  health: "ok",
+  figures,
+  problem: undefined,
+  ...more,
 });
 function graphOf(edges: readonly EdgeView[]): GraphView {
   const ids = new Set(edges.flatMap(({ source, destination }) => [source, destination]));

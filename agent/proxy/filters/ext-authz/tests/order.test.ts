@@ -20,7 +20,10 @@ import { ALPN_HTTP } from "../../../upstream/mesh-alpn.ts";
 import { editQuery } from "../../query.ts";
 
 const GRPC: ExtAuthzProvider = {
-  ...{ ...COMMON, name: "opa", host: "gate.default.mesh", statusOnError: 403 },
+  ...COMMON,
+  name: "opa",
+  host: "gate.default.mesh",
+  statusOnError: 403,
   form: "grpc",
 };
 const TO_REMOVE = "x-envoy-auth-headers-to-remove";
