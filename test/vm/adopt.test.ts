@@ -51,7 +51,7 @@ async function adoptUntilPostgres() {
     if (/ watching/.test(status)) await c.exec("meshctl", "adopt", "--confirm");
     return false;
   };
-  await eventually("PostgreSQL's step", isThere, 120_000);
+  await eventually("PostgreSQL's step is applied", isThere, 120_000);
   expect(await takesPostgres()).toBe(true);
   return { adopting };
 }
@@ -86,7 +86,7 @@ test.skipIf(!isHere)("a step is undone with the route removed and the agent kill
   expect((await adopting).code).toBe(1);
   await b.sh(`ip route add ${SUBNET} src ${ADDRESS.b}; systemctl start ironmesh-agent`);
   await eventually(
-    "b is back",
+    "b is reachable again",
     async () => (await c.exec("meshctl", "adopt", "--apply", "--dry-run")).code === 0,
   );
   expect(await takesPostgres()).toBe(false);
@@ -98,7 +98,7 @@ test.skipIf(!isHere)(
     expect(await company.adopt("--watch 1s")).toMatchObject({ code: 0 });
     expect(await company.runProbes()).toEqual(new Map(before));
     await eventually(
-      "the locks",
+      "the edges use mTLS",
       async () => {
         const { edges } = JSON.parse(await c.sh("meshctl edges -o json")) as GraphView;
         const locked = edges.filter(
@@ -135,12 +135,12 @@ test.skipIf(!isHere)("an unconfirmed redirect does not come back after a power c
   ]);
   await b.cutPower();
   await b.start();
-  await eventually("the agent", async () =>
+  await eventually("the agent reports the undo", async () =>
     (await b.exec("meshctl", "status", "--agent")).stdout.includes("was undone"),
   );
   expect(await hasRules()).toBe(false);
   await b.sh("meshctl redirect apply --confirm-within 60s; meshctl redirect confirm");
-  await eventually("the watchdog ends", async () =>
+  await eventually("the watchdog exits", async () =>
     (await b.exec("systemctl", "is-active", "ironmesh-undo.service")).stdout.startsWith("inactive"),
   );
   expect(await hasRules()).toBe(true);

@@ -119,7 +119,7 @@ test.skipIf(!isHere)(
     expect([await running(a), await running(b)]).toEqual(["1.0", "1.0"]);
     expect(await a.sh("meshctl status --agent")).toMatch(/1\.0-\w{8}, installed: 2\.0-/);
     await eventually(
-      "both report",
+      "both hosts report",
       async () => /a -> .*\n.*b -> /.test((await canary("--hosts a --dry-run")).stdout),
       60_000,
     );

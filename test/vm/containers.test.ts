@@ -100,7 +100,10 @@ beforeAll(async () => {
     shareRuntime(machine, "root/meshctl", "dist/meshctl");
     await machine.sh(`echo ${token} | /root/meshctl join - && rm /root/meshctl`);
   }
-  await eventually("the first call", async () => (await call("docker", "first")) !== "");
+  await eventually(
+    "the first request succeeds",
+    async () => (await call("docker", "first")) !== "",
+  );
 });
 afterAll(async () => {
   if (hosts === undefined) return;
@@ -192,7 +195,9 @@ test.skipIf(!isHere)("a published UDP port replies as before once it is declared
   const script = `exec 3<>/dev/udp/${ADDRESS.b}/${PUBLISHED}; echo hello >&3; timeout 2 head -n 1 <&3`;
   const request = (): Promise<readonly string[]> =>
     Promise.all([b, c].map(async (machine) => (await machine.exec("bash", "-c", script)).stdout));
-  await eventually("both are answered", async () => (await request()).every((one) => one !== ""));
+  await eventually("both containers get responses", async () =>
+    (await request()).every((one) => one !== ""),
+  );
   const before = await request();
   await apply(NAMES);
   expect(await request()).toEqual(before);

@@ -103,7 +103,7 @@ beforeAll(async () => {
   a.write("srv/caller.ts", CALLER);
   await b.sh(`systemd-run -q --uid=infra --unit=infra ${RUNTIME} /srv/app.ts`);
   [logs, names] = [await addressOf("logs"), await addressOf("names")] as [string, string];
-  await eventually("a datagram of a comes to b", async () => {
+  await eventually("b receives a datagram from a", async () => {
     await asUser("shop", loggerCommand("are you there"));
     return (await received()).includes("are you there");
   });
@@ -147,11 +147,11 @@ test.skipIf(!isHere)(
     await eventually("tcpdump listens", () => wireLog().includes("listening on"));
     expect(await dig("shop")).toBe(RESOLVED_ADDRESS);
     await asUser("shop", loggerCommand("the secret line"));
-    await eventually("the line is heard", async () =>
+    await eventually("the app receives the line", async () =>
       (await received()).includes("the secret line"),
     );
     const sealed = new RegExp(`${ADDRESS.a}\\.\\d+ > ${ADDRESS.b}\\.15008: UDP`);
-    await eventually("the wire's datagrams", () => sealed.test(wireLog()));
+    await eventually("tcpdump captures the datagrams", () => sealed.test(wireLog()));
     tap.kill();
     const wire = wireLog();
     expect(wire).not.toContain("the secret line");
@@ -167,7 +167,9 @@ test.skipIf(!isHere)(
     await asUser("stranger", loggerCommand("a line of the stranger"));
     await c.sh(`logger --server ${ADDRESS.b} --udp --port ${SYSLOG_PORT} "a line of the outsider"`);
     await asUser("shop", loggerCommand("the line after"));
-    await eventually("the one after it", async () => (await received()).includes("the line after"));
+    await eventually("the app receives the next line", async () =>
+      (await received()).includes("the line after"),
+    );
     expect(await received()).not.toMatch(/stranger|outsider/);
     const metrics = await b.sh(
       "curl -s http://127.0.0.1:15020/metrics | grep ^ironmesh_udp_dropped_total",
@@ -213,10 +215,10 @@ async function flowDuring(
   const back = async (): Promise<number> =>
     Number(await a.sh("cat /srv/shop/back 2>/dev/null | wc -l"));
   await a.sh(`systemd-run -q --uid=shop --unit=flow ${RUNTIME} /srv/caller.ts ${logs}`);
-  await eventually("answers", async () => (await back()) > 20);
+  await eventually("replies arrive", async () => (await back()) > 20);
   await act();
   const before = await back();
-  await eventually("answers again", async () => (await back()) > before + 20, 30_000);
+  await eventually("replies resume", async () => (await back()) > before + 20, 30_000);
   await a.sh("touch /srv/shop/stop; while systemctl -q is-active flow; do sleep 0.1; done");
   const sent = Number(await a.sh("cat /srv/shop/sent"));
   const found = (await received()).matchAll(/^number (\d+)$/gm);

@@ -156,7 +156,7 @@ test.skipIf(!isHere)(
     for (const name of ["web-b", "web-ip-10-79-1-1"])
       await server.sh(`meshctl host set ${name} --remove-after 10s`);
     await eventually(
-      "the server's gossip hears both",
+      "the server's gossip sees both hosts alive",
       async () => (await server.sh("meshctl members | grep -c alive || true")) === "2",
       60_000,
     );

@@ -25,7 +25,11 @@ beforeAll(async () => {
   await installServer(c);
   shareRuntime(a, "root/meshctl", "dist/meshctl");
   await a.sh(`echo ${await joinToken(c, "a", [])} | /root/meshctl join - 2>&1`);
-  await eventually("a machine in order", async () => (await problems()).length === 0, 30_000);
+  await eventually(
+    "meshctl check finds no problem",
+    async () => (await problems()).length === 0,
+    30_000,
+  );
 });
 afterAll(async () => {
   if (hosts === undefined) return;
@@ -72,7 +76,7 @@ async function expectRemedyWorks(check: string, fault: Fault): Promise<void> {
     await carryOut(first);
     const isLeft = async (): Promise<boolean> =>
       (await problems()).some(({ message: found }) => found === first.message);
-    await eventually(`"${first.hint}" helps`, async () => !(await isLeft()), 30_000);
+    await eventually(`"${first.hint}" fixes the problem`, async () => !(await isLeft()), 30_000);
   }
   expect(await problems()).toEqual([]);
 }

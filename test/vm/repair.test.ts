@@ -100,7 +100,7 @@ beforeAll(async () => {
   await operator(c, `cat > /root/r.yaml <<'EOF'\n${RESOURCES}\nEOF\nmeshctl apply -f /root/r.yaml`);
   shareRuntime(a, "root/meshctl", "dist/meshctl");
   await a.sh(`echo ${await joinToken(c, "a", ["reviews"])} | /root/meshctl join - 2>&1`);
-  await eventually("the app by its name", async () => {
+  await eventually("the app is reachable by name", async () => {
     const { stdout } = await a.exec("curl", "-s", "-m", "2", "http://reviews:9080/");
     return stdout === "here";
   });

@@ -83,7 +83,7 @@ test.skipIf(!isHere)(
   async () => {
     await apply("{ user: www-data }");
     await c.sh("systemctl enable -q --now logs poller");
-    const [finding] = await eventually("check names it", async () => {
+    const [finding] = await eventually("meshctl check reports the socket", async () => {
       const findings = await found();
       return findings.length > 0 && findings;
     });
@@ -96,7 +96,9 @@ test.skipIf(!isHere)(
     await c.sh("systemctl daemon-reload; systemctl enable -q --now web.slice");
     await apply("{ slice: web.slice }");
     await c.sh("systemctl restart poller");
-    await eventually("it is heard", async () => (await received()).includes("from 33"));
+    await eventually("the app receives the line", async () =>
+      (await received()).includes("from 33"),
+    );
     expect(await found()).toEqual([]);
   },
 );

@@ -139,15 +139,15 @@ test.skipIf(!isHere)(
       expect(texts).toContain("ironmesh-agent.service is active and enabled");
     }
     await b.sh("systemctl stop batch.slice");
-    await eventually("the slice is missed", async () =>
+    await eventually("the missing slice is reported", async () =>
       (await problems(b)).some((text) => text.includes("this host has no slice batch.slice")),
     );
-    await eventually("the redirect is as planned without it", async () => {
+    await eventually("the redirect matches the plan without the slice", async () => {
       const { stdout } = await b.exec("meshctl", "redirect", "status");
       return stdout.includes("the rules are as planned; workload");
     });
     await b.sh("systemctl start batch.slice");
-    await eventually("it is known again", async () => (await problems(b)).length === 0);
+    await eventually("the slice is found again", async () => (await problems(b)).length === 0);
   },
 );
 
@@ -166,7 +166,7 @@ spec:
   );
   const file = "/var/log/ironmesh-agent/calls.log";
   const journal = "journalctl -q -o cat --facility local3 _TRANSPORT=syslog";
-  await eventually("both lines", async () => {
+  await eventually("the request is logged to the file and the journal", async () => {
     await callBy("caller");
     const lines = await a.sh(`cat ${file} || true; ${journal}`);
     return lines.includes('"GET / HTTP/1.1" 200') && lines.includes("syslog 200");
@@ -231,7 +231,7 @@ test.skipIf(!isHere)(
   "an app selected by its unit's user or slice has its identity from the first connection after each restart",
   async () => {
     await eventually(
-      "the first call",
+      "the first request succeeds",
       async () => (await callBy("caller")).endsWith("/sa/productpage"),
       20_000,
     );
@@ -256,7 +256,7 @@ const restartsOf = (machine: Machine): Promise<string> =>
   machine.sh("systemctl show -P NRestarts ironmesh-agent");
 async function untilRestarted(machine: Machine, count: string): Promise<void> {
   await eventually(
-    "the manager starts it again",
+    "systemd restarts the agent",
     async () => (await restartsOf(machine)) !== count,
     30_000,
   );
@@ -357,9 +357,11 @@ test.skipIf(!isHere)(
     const size = async (): Promise<number> => Number(await b.sh("cat /tmp/held | wc -c"));
     const untilMore = async (): Promise<void> => {
       const known = await size();
-      await eventually("the response goes on", async () => (await size()) > known + 1);
+      await eventually("the response continues", async () => (await size()) > known + 1);
     };
-    await eventually("a call", async () => (await callBy("caller")).endsWith("/sa/productpage"));
+    await eventually("a request succeeds", async () =>
+      (await callBy("caller")).endsWith("/sa/productpage"),
+    );
     for (const command of [
       "kill -9 $(systemctl show -P MainPID ironmesh-agent)",
       "systemctl restart ironmesh-agent",
@@ -372,13 +374,16 @@ test.skipIf(!isHere)(
       const old = await mainPid();
       await b.sh("systemctl reload ironmesh-agent");
       const score = (): Promise<string> => b.sh(`cat /proc/${old}/oom_score_adj`);
-      await eventually("it is the OOM killer's choice", async () => (await score()) === "500");
+      await eventually("the OOM score adjustment is 500", async () => (await score()) === "500");
       expect(await b.sh("meshctl status --agent")).toContain(`pid ${old}, replaced`);
       await untilMore();
       const [serving, since] = [await mainPid(), await b.sh("date +@%s")];
       const from = performance.now();
       await b.sh(command);
-      await eventually("a new agent", async () => ![serving, "0"].includes(await mainPid()));
+      await eventually(
+        "a new agent process starts",
+        async () => ![serving, "0"].includes(await mainPid()),
+      );
       await untilServing(b);
       console.log(`${command}: serving after ${(performance.now() - from).toFixed(0)} ms`);
       expect((await b.exec("test", "-e", `/proc/${old}`)).code).toBe(1);

@@ -149,7 +149,7 @@ async function untilAllProgress(mayFail: readonly string[] = []): Promise<void> 
   const hasProgressed = ([name, { rounds, error }]: [string, Sessions[string]]): boolean =>
     error !== "" || rounds > (before[name]?.rounds ?? 0) + 2;
   const all = () => watched().length === 5 - mayFail.length && watched().every(hasProgressed);
-  await eventually("all sessions go on", all, PATIENCE_MS).catch(() => {});
+  await eventually("all sessions continue", all, PATIENCE_MS).catch(() => {});
   const stuck = watched().filter((one) => one[1].error !== "" || !hasProgressed(one));
   if (stuck.length === 0 && all()) return;
   const logs = [a, b].map((machine) =>
@@ -219,7 +219,7 @@ test.skipIf(!isHere)(
       b.write("srv/quiet", "");
       const isQuiet = () =>
         Object.entries(sessions()).every(([name, one]) => one.isQuiet || BUSY.includes(name));
-      await eventually("the sessions are quiet", isQuiet, PATIENCE_MS);
+      await eventually("the sessions are idle", isQuiet, PATIENCE_MS);
       await Promise.all(machines.map((machine) => machine.sh(KILL)));
       await b.sh("rm /srv/quiet");
       for (const machine of machines) await untilServing(machine);

@@ -105,7 +105,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
   test("routes requests by its HTTPRoute, and gRPC calls on the same port by its GRPCRoute", async () => {
     expect(await get("http://shop.test/status/201")).toBe("status 201\n 201");
     expect(await get("http://shop.test/other")).toEndWith(" 404");
-    await eventually("the gRPC server answers", async () => {
+    await eventually("the gRPC server responds", async () => {
       const { count } = (await call("both")) as { readonly count?: number };
       return count === 10;
     });
@@ -115,7 +115,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
 
   test("passes TLS through by SNI, according to its TLSRoute", async () => {
     const trusted = ["--cacert", certificate];
-    await eventually("the HTTPS server answers", async () => {
+    await eventually("the HTTPS server responds", async () => {
       const response = await get("https://a.vault.test/", ...trusted);
       return response === "vault a.vault.test\n 200";
     });
@@ -137,11 +137,14 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
     const dig = (server: string) =>
       run("dig", `@${server}`, "+short", "+tries=1", "+time=2", ...names);
     const all = names.map(() => "192.0.2.77\n").join("");
-    await eventually("a name", async () => (await dig(ADDRESS.a)) === all);
+    await eventually(
+      "the DNS query returns all records",
+      async () => (await dig(ADDRESS.a)) === all,
+    );
     for (const server of [ADDRESS.a, ADDRESS6.a])
       expect([server, await dig(server)]).toEqual([server, all]);
     await mesh.apply(NO_NAMES);
-    await eventually("a refusal", async () => {
+    await eventually("the DNS query is refused", async () => {
       const response = await run(
         "dig",
         `@${ADDRESS.a}`,

@@ -66,7 +66,7 @@ async function presented(): Promise<X509Certificate | undefined> {
 }
 const untilPresented = (certificate: string) =>
   eventually(
-    "the gateway shows the certificate",
+    "the gateway presents the certificate",
     async () => (await presented())?.fingerprint256 === certificate,
   );
 
@@ -90,12 +90,14 @@ async function expectNothingLost(
   const command = ["node", await mesh.hosts.nodeProgram(source), JSON.stringify(job)];
   const log = `clients-${++runs}`;
   const clients = mesh.hosts.spawn("c", command, { uid: UID.outside, log });
-  await eventually("clients get answers", () => mesh.log(log).includes("begun"));
+  await eventually("clients get responses", () => mesh.log(log).includes("begun"));
   const given = [first];
   for (let i = 0; i < times; i++) {
     const next = await replace();
     given.push(next);
-    await eventually("clients are shown the next", () => mesh.log(log).includes(`shown ${next}`));
+    await eventually("clients receive the new certificate", () =>
+      mesh.log(log).includes(`shown ${next}`),
+    );
   }
   const ended = new Promise((resolve) => clients.once("exit", resolve));
   clients.kill("SIGTERM");
@@ -179,7 +181,7 @@ fullTierTest(
   async () => {
     await mesh.kill("server");
     mesh.startServer(); // the previous test may have stopped it
-    await eventually("the config server answers", () =>
+    await eventually("the config server responds", () =>
       mesh.meshctl("secret", "list").then(
         () => true,
         () => false,
@@ -192,7 +194,7 @@ fullTierTest(
     expect(refused).toContain("terms of service");
     const got = await mesh.meshctl(...known, "--agree-to-terms");
     expect(got).toContain(`has a certificate for ${HOST}`);
-    await eventually("the gateway shows it", async () =>
+    await eventually("the gateway presents the ACME certificate", async () =>
       (await presented())?.issuer.includes("Pebble Intermediate"),
     );
     expect(await mesh.meshctl("secret", "list")).toMatch(/^shop +shop\.example\.com +Pebble/m);
@@ -205,7 +207,7 @@ fullTierTest(
       const before = (await presented())?.fingerprint256;
       await mesh.meshctl(...known, "--agree-to-terms");
       let now: string | undefined;
-      await eventually("the gateway shows the next", async () => {
+      await eventually("the gateway presents the renewed certificate", async () => {
         now = (await presented())?.fingerprint256;
         return now !== undefined && now !== before;
       });

@@ -205,7 +205,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
   test("serves port 80 without root, and forwards to an app on another host over mTLS", async () => {
     const program = `require("node:net").createServer().listen(${CONFLICT_PORT})`;
     holder = mesh.hosts.spawn("a", ["node", "-e", program], { uid: UID.unmanaged, log: "holder" });
-    await eventually("another program has the port", async () => {
+    await eventually("another program listens on the port", async () => {
       const { stdout } = await mesh.hosts.run("a", ["ss", "-ltn"], { uid: 0 });
       return stdout.includes(`:${CONFLICT_PORT} `);
     });
@@ -227,7 +227,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     await eventually("the log names the port", () => mesh.log("agent-a").includes(text));
     holder.kill("SIGKILL");
     const url = `http://${ADDRESS.a}:${CONFLICT_PORT}/`;
-    await eventually("the agent listens there", async () => {
+    await eventually("the agent listens on the port", async () => {
       const { stdout } = await mesh.hosts.run("c", ["curl", "-s", "-w", "%{http_code}", url], {
         uid: UID.outside,
       });

@@ -72,7 +72,7 @@ beforeAll(async () => {
   sites = await Sites.up(RESOURCES, accounts);
   for (const host of ["b1", "b2"] as const)
     sites.spawn(host, ["node", "-e", APP, host], { uid: UID.backend, log: `app-${host}` });
-  await eventually("the app answers", async () => (await sendRequests(1))[0]?.status === "200");
+  await eventually("the app responds", async () => (await sendRequests(1))[0]?.status === "200");
 });
 afterAll(() => sites?.down());
 
@@ -188,7 +188,7 @@ describe("a host in another network", () => {
       expect([...ends].sort()).toEqual(["b1 closed", "b2 open"]);
       await sites.cable("b1", "in");
       await eventually(
-        "b1 answers again",
+        "b1 responds again",
         async () => (await sendRequests(5)).some(({ by }) => by === "b1"),
         30_000,
       );
@@ -218,7 +218,7 @@ fullTierTest(
     sites.delayAgents();
     for (const hosts of [["g1", "g2"], ["a"], ["b1"], ["b2"]] as const) {
       const old = await Promise.all(hosts.map((host) => sites.upgrade(host)));
-      await eventually("the old processes end", () => !old.some(isRunning), 20_000);
+      await eventually("the old processes exit", () => !old.some(isRunning), 20_000);
     }
     writeFileSync(stop, "");
     await eventually("the connections end", () => lines().length >= 16);

@@ -74,7 +74,10 @@ beforeAll(async () => {
   await sh("c", 0, `ip addr add ${ROUTED_ADDRESS}/32 dev eth0`);
   await sh("b", 0, `ip route add ${ROUTE}`);
   for (const port of [APPS, SHOP])
-    await eventually("the apps", async () => (await status("c", UID.outside, port)) === "200");
+    await eventually(
+      "the apps respond",
+      async () => (await status("c", UID.outside, port)) === "200",
+    );
 });
 afterAll(() => mesh?.down());
 
@@ -84,11 +87,11 @@ const knowsShop = (): Promise<boolean> => mesh.vipOf("shop").then(Boolean, () =>
 const takesShop = async (): Promise<boolean> =>
   (await sh("b", 0, "nft -s list ruleset; iptables-save")).includes(`${SHOP}`);
 const untilPending = () =>
-  eventually("the step", async () => (await knowsShop()) && takesShop(), 20_000);
+  eventually("the step is applied", async () => (await knowsShop()) && takesShop(), 20_000);
 
 /** Expects the host, its client and the config server to be as they were before the step. */
 async function expectUndone(): Promise<void> {
-  await eventually("the undo", async () => !(await takesShop()) && !(await knowsShop()));
+  await eventually("the step is undone", async () => !(await takesShop()) && !(await knowsShop()));
   expect(await status("a", UID.unmanaged, SHOP)).toBe("200");
   expect(await mesh.meshctl("get", "workloads")).not.toContain("shop");
   expect(await mesh.meshctl("grant", "list")).not.toContain("shop");
@@ -111,7 +114,7 @@ test("observed hosts are meshed in steps, with no YAML written by hand", async (
     mesh.adopt(host, "--observe", "--for", "8s"),
   );
   for (const host of ["a", "b"] as const)
-    await eventually("the watch", async () =>
+    await eventually("the observation rules are installed", async () =>
       (await sh(host, 0, "nft list ruleset")).includes(host === "a" ? "_observed_" : `${APPS + 3}`),
     );
   expect(await sh("a", UID.versionTwo, EVERY_PORT)).toBe("200 200 220 hi");
@@ -154,7 +157,10 @@ test("an app is probed at its own address, though another program has its port a
   for (const [BIND, uid] of twins) {
     mesh.hosts.spawn("b", ["node", apps, `${TWIN}`], { uid, log: `twin-${uid}`, env: { BIND } });
     const curl = `curl -s -m 5 -w '%{http_code}' http://${BIND}:${TWIN}/`;
-    await eventually("the twin", async () => (await sh("c", UID.outside, curl)) === "200");
+    await eventually(
+      "the second app on the same port responds",
+      async () => (await sh("c", UID.outside, curl)) === "200",
+    );
   }
   await eventually(
     "the server stores the new address",
@@ -208,7 +214,7 @@ test("a step is undone on the host and its clients when the agent and the server
   expect(await takesShop()).toBe(true);
   await Promise.all([mesh.kill("server"), mesh.kill("b")]);
   const isServed = async () => (await status("a", UID.client, SHOP)) === "200";
-  await eventually("calls as before", isServed, 20_000);
+  await eventually("requests succeed again", isServed, 20_000);
   expect(await takesShop()).toBe(false);
   expect((await mesh.vipOf("meanwhile")).vip4).toStartWith("240.240.");
   mesh.startServer();

@@ -15,7 +15,7 @@ beforeAll(async () => {
   mesh = await Mesh.up();
   const app = `require("node:http").createServer((_, reply) => reply.end("here")).listen(${PORT})`;
   mesh.hosts.spawn("b", ["node", "-e", app], { uid: UID.versionOne, log: "adopted" });
-  await eventually("the app", async () => (await call("c", UID.outside)) === "200");
+  await eventually("the app responds", async () => (await call("c", UID.outside)) === "200");
 });
 afterAll(() => mesh?.down());
 
@@ -37,7 +37,10 @@ test.skipIf(!can)(
     const tables = async (host: HostName): Promise<number> =>
       (await mesh.hosts.run(host, ["nft", "list", "tables"], { uid: 0 })).stdout.split("_observed_")
         .length - 1;
-    await eventually("both watch", async () => (await tables("a")) + (await tables("b")) === 2);
+    await eventually(
+      "both hosts have observation rules",
+      async () => (await tables("a")) + (await tables("b")) === 2,
+    );
     // One short request from each client is enough.
     expect([await call("a", UID.versionTwo), await call("c", UID.outside)]).toEqual(["200", "200"]);
     for (const { code, stderr } of await Promise.all(watching))
@@ -54,7 +57,7 @@ test.skipIf(!can)(
     await mesh.apply(yaml);
 
     await eventually(
-      "the caller by its name",
+      "the meshed client reaches the app",
       async () => (await call("a", UID.versionTwo)) === "200",
     );
     expect(await call("c", UID.outside)).toBe("200");

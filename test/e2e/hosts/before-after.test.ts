@@ -151,7 +151,7 @@ beforeAll(async () => {
     }
     const echoAddressScript = `require("node:net").createServer((socket) => socket.on("error", () => {}).end(socket.remoteAddress)).listen(${OF_ROOT})`;
     hosts.spawn("b", ["node", "-e", echoAddressScript], { uid: 0, log: "of-root" });
-    await eventually("the app answers", async () => {
+    await eventually("the app responds", async () => {
       const query = await hosts.run("b", ["bash", "-c", WAYS.http("127.0.0.1")], { uid: 0 });
       return query.code === 0;
     });
@@ -177,7 +177,7 @@ describe.skipIf(!can)("before and after a service is declared", () => {
     };
     // Waits until the hosts have reported all their addresses.
     let last = await differences();
-    await eventually("the same callers", async () => {
+    await eventually("only the known differences remain", async () => {
       last = await differences();
       return Bun.deepEquals(last.found, last.known);
     }).catch(() => undefined);
@@ -236,13 +236,16 @@ describe.skipIf(!can)("before and after a service is declared", () => {
     };
     const reserved = "240.240.255.254";
     // The agent may write sysctls on this host, so a new config version sets this one again.
-    await eventually("the reserved addresses", async () => {
+    await eventually("the app sees the reserved addresses", async () => {
       await accept(0);
       const seen = [await query(ADDRESS.b), await query(ADDRESS6.b)];
       const { stdout } = await mesh.check("b");
       return seen.join() === `${reserved},2001:2::fffe` && stdout.includes(`apps see ${reserved}`);
     });
     await accept(1);
-    await eventually("the caller", async () => (await query(ADDRESS.b)) === ADDRESS.c);
+    await eventually(
+      "the app sees the client's address",
+      async () => (await query(ADDRESS.b)) === ADDRESS.c,
+    );
   });
 });

@@ -72,7 +72,7 @@ describe.skipIf(!can)("meshctl check", () => {
   test("reports an unreachable config server and the lost session", async () => {
     await mesh.kill("server");
     await eventually(
-      "the agent notices",
+      "the agent reports that it is disconnected",
       async () => (await mesh.status("a"))?.server.isConnected === false,
     );
     const { code, problems } = await check("a");
@@ -82,7 +82,7 @@ describe.skipIf(!can)("meshctl check", () => {
     ).toEqual(["reach", "session"]);
     mesh.startServer();
     await eventually(
-      "the agent is back",
+      "the agent reconnects",
       async () => (await mesh.status("a"))?.server.isConnected === true,
       20_000,
     );
@@ -96,7 +96,10 @@ describe.skipIf(!can)("meshctl check", () => {
     mesh.startAgent("a");
     await mesh.untilServing("a");
     // The agent serves from disk before it has a session with the server.
-    const isWell = await eventually("a session", async () => (await check("a")).code === 0);
+    const isWell = await eventually(
+      "meshctl check passes",
+      async () => (await check("a")).code === 0,
+    );
     expect(isWell).toBe(true);
   });
 });

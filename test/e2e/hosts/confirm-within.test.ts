@@ -30,17 +30,23 @@ test("an unconfirmed apply is undone, and neither a restart nor a new config ver
   expect(applied.stdout + applied.stderr).toContain("this host removes all rules of the mesh");
   expect(await hasRules()).toBe(true);
   await mesh.kill("a");
-  await eventually("the undo", async () => !(await hasRules()), 15_000);
+  await eventually("the redirect rules are removed", async () => !(await hasRules()), 15_000);
   expect(await mesh.redirect("a", "confirm")).toMatchObject({
     code: 1,
     stderr: expect.stringContaining("already undone"),
   });
 
   mesh.startAgent("a");
-  await eventually("the agent", async () => (await mesh.status("a"))?.server.isConnected);
+  await eventually(
+    "the agent connects to the config server",
+    async () => (await mesh.status("a"))?.server.isConnected,
+  );
   await mesh.meshctl("grant", "add", "a", "default/other");
   const { version } = JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus;
-  await eventually("the version", async () => ((await mesh.status("a"))?.version ?? 0) >= version);
+  await eventually(
+    "the agent applies the config version",
+    async () => ((await mesh.status("a"))?.version ?? 0) >= version,
+  );
   expect((await mesh.redirect("a", "apply", "--boot")).stdout).toContain("was undone");
   expect((await mesh.status("a"))?.redirect.problem).toContain("was undone");
   expect(await hasRules()).toBe(false);

@@ -204,7 +204,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
         await app.run((kit, port) => kit.echoDatagrams(port), SYSLOG);
         await mesh.apply(datagrams);
         const remote = await container.remote();
-        const vip = await eventually("the address of logs", async () => {
+        const vip = await eventually("the name logs resolves", async () => {
           const reply = await remote.run((kit, server) => kit.query(server, "logs"), ADDRESS.c);
           return reply.startsWith("240.") && reply;
         });
@@ -235,7 +235,10 @@ for (const backend of can ? ["iptables", "nft"] : [])
       };
       const before = [ADDRESS.a, ADDRESS.b, ADDRESS.c];
       // A new bridge takes a moment to start forwarding.
-      await eventually("all are answered", async () => (await request()).join() === before.join());
+      await eventually(
+        "all containers get the same responses as before",
+        async () => (await request()).join() === before.join(),
+      );
       await mesh.apply(publishedDatagrams);
       expect(await request()).toEqual(before);
       await server.remove();
@@ -266,7 +269,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
 
     test("a bridge that is created later is redirected too", async () => {
       const later = await addContainer(mesh.hosts, "a", 1);
-      await eventually("its calls are taken", async () => {
+      await eventually("the new container's requests are redirected", async () => {
         const body = await later.curl("http://web/status/201?later").catch(() => "");
         return body === "status 201\n";
       });

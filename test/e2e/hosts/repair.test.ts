@@ -117,7 +117,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
           expect(changed).toMatchObject({ code: 0 });
           expect(await leaked).toEqual([]);
           expect(gap).toBeLessThan(1_000);
-          await eventually("everything is as planned", async () =>
+          await eventually("the redirect rules match the plan", async () =>
             (await lab.mesh.redirect(host, "status")).stdout.includes("as planned"),
           );
         });
@@ -173,14 +173,20 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
         APP_PORTS.http,
       );
       const left = `ss -Htna dport = :${from}; conntrack -L -p tcp --sport ${from}`;
-      await eventually("the agent's end and the entry expire", async () => !(await onA(left)));
+      await eventually(
+        "the agent's socket and the conntrack entry expire",
+        async () => !(await onA(left)),
+      );
       await timeouts(60);
       // Host c sees every packet between the other two.
       const counter = `table bridge wire { chain crossing { type filter hook forward priority 0; tcp sport ${from} tcp flags & psh != 0 counter; }; }`;
       const onC = (command: string) => lab.mesh.hosts.run("c", ["nft", command], { uid: 0 });
       expect((await onC(counter)).stderr).toBe("");
       await client.run((kit) => void kit.sockets.get("pooled")?.write("a secret"));
-      await eventually("the reset", async () => !(await onA(`ss -Htna sport = :${from}`)));
+      await eventually(
+        "the client's socket is reset",
+        async () => !(await onA(`ss -Htna sport = :${from}`)),
+      );
       expect((await onC("list table bridge wire")).stdout).toContain("counter packets 0 ");
     });
 
@@ -210,7 +216,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       writeFileSync(file, "");
       writeFileSync(file, `nameserver ${resolver}\n`);
       const fromMs = performance.now();
-      await eventually("the mesh's answer", async () =>
+      await eventually("the name resolves to a virtual IP", async () =>
         (await resolve("vault")).startsWith("240."),
       );
       expect(performance.now() - fromMs).toBeLessThan(1_000);

@@ -98,9 +98,13 @@ if (isFull)
       [600, "ahead"],
     ] as const)
       test(`ten minutes ${side}: it is drained without failed requests, status and check report it, and it recovers once the clock is set`, async () => {
-        await eventually("both serve", async () => (await calls(20)).byB > 0, 30_000);
+        await eventually("host b receives requests", async () => (await calls(20)).byB > 0, 30_000);
         setClock(seconds);
-        await eventually("status says why", async () => (await hostB())?.clockAheadMs, 10_000);
+        await eventually(
+          "status reports the clock skew",
+          async () => (await hostB())?.clockAheadMs,
+          10_000,
+        );
         expect(await calls(100)).toEqual({ codes: { "200": 100 }, byB: 0 });
         expect(await mesh.meshctl("status")).toContain(`gets no traffic: its clock is 10m ${side}`);
         const there = await mesh.status("b");
@@ -109,13 +113,20 @@ if (isFull)
         );
         // An agent that has just started does not report on other hosts yet.
         await eventually(
-          "check says why",
+          "meshctl check reports the clock skew",
           async () => (await mesh.check("a")).stdout.includes(`its clock is 10m ${side}`),
           20_000,
         );
         setClock(0);
-        await eventually("it is back", async () => (await hostB())?.clockAheadMs === undefined);
-        await eventually("both serve again", async () => (await calls(20)).byB > 0, 30_000);
+        await eventually(
+          "the clock skew is no longer reported",
+          async () => (await hostB())?.clockAheadMs === undefined,
+        );
+        await eventually(
+          "host b receives requests again",
+          async () => (await calls(20)).byB > 0,
+          30_000,
+        );
         expect((await mesh.status("b"))?.warnings).toEqual([]);
       });
   });

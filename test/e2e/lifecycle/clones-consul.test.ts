@@ -35,7 +35,7 @@ if (isFull)
         mesh.log("server-2").split("another machine presents this host's").length - 1;
       const codes = new Set<string>();
       await eventually(
-        "both servers refuse it",
+        "both servers reject the clone",
         async () => {
           codes.add((await mesh.curl("--resolve", `web:80:${vip4}`, "http://web/copies")).code);
           const { hosts } = await status();
@@ -46,7 +46,7 @@ if (isFull)
       );
       expect(codes).toEqual(new Set(["200"]));
       expect((await status()).version).toBe(version);
-      await eventually("it is told", async () =>
+      await eventually("the clone's status reports the conflict", async () =>
         (await mesh.statusOfCopy()).stdout.includes(
           `another machine is connected as b, from ${ADDRESS.b}`,
         ),

@@ -36,7 +36,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
   test("is rejected with a reason, while the original serves every request and the config version stays the same", async () => {
     const { version } = await status();
     mesh.startCopy("b");
-    const refused = await eventually("the copy is refused", async () => {
+    const refused = await eventually("the clone is rejected", async () => {
       const host = await hostB();
       return host?.copies !== undefined && host;
     });
@@ -59,7 +59,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
       await mesh.kill("b");
       mesh.startAgent("b");
       await mesh.untilServing("b");
-      await eventually("b is back", async () => (await hostB())?.isConnected);
+      await eventually("b reconnects", async () => (await hostB())?.isConnected);
       expect((await hostB())?.address).toBe(ADDRESS.b);
       await mesh.kill("server");
       mesh.startServer();
@@ -110,14 +110,18 @@ describe.skipIf(!can)("a host with a second address", () => {
     await mesh.kill("b");
     mesh.startAgent("b");
     await mesh.untilServing("b");
-    await eventually("b is back", async () => (await hostB())?.isConnected);
+    await eventually("b reconnects", async () => (await hostB())?.isConnected);
     expect(new Set(await pages(20))).toEqual(new Set(["200"]));
     expect([await moves(), (await hostB())?.address]).toEqual([before, ADDRESS.b]);
     await ip("addr", "flush", "dev", "eth0", "scope", "global");
     await ip("addr", "add", `${SECOND}/24`, "dev", "eth0");
-    await eventually("the new address", async () => (await hostB())?.address === SECOND, 30_000);
+    await eventually(
+      "the server reports b's new address",
+      async () => (await hostB())?.address === SECOND,
+      30_000,
+    );
     // Requests sent to the old address hang until TCP times out.
-    await eventually("a page", async () => {
+    await eventually("a request to the moved host succeeds", async () => {
       const page = await mesh.curl("-m", "2", "http://web/moved").catch(() => undefined);
       return page?.code === "200";
     });

@@ -79,7 +79,7 @@ describe.skipIf(!can)("an open session to an undeclared port, such as SSH", () =
     }
     const { vip4 } = await mesh.vipOf("web.default.mesh");
     // The agent renews DNS capture every 300 ms, and then refills the recreated set.
-    await eventually("names again", async () => (await query("web")) === vip4, 3_000);
+    await eventually("mesh names resolve again", async () => (await query("web")) === vip4, 3_000);
     expect((await mesh.curl("http://web/after-all-that")).code).toBe("200");
   });
 });
@@ -94,7 +94,7 @@ describe.skipIf(!can)("names", () => {
     const diedMs = performance.now();
     for (const socket of [undefined, "old"]) {
       await eventually(
-        `an ordinary name on ${socket ?? "a new"} socket`,
+        `an external name resolves on ${socket ?? "a new"} socket`,
         async () => (await query("www.example.org", socket)) === "192.0.2.53",
         2_000,
       );
@@ -106,7 +106,7 @@ describe.skipIf(!can)("names", () => {
     }
     const startedMs = performance.now();
     mesh.startAgent("a");
-    await eventually("mesh names again", async () => (await query("web", "old")) === vip4);
+    await eventually("mesh names resolve again", async () => (await query("web", "old")) === vip4);
     console.log(`agent back: mesh names after ${Math.round(performance.now() - startedMs)} ms`);
     expect(await query("web")).toBe(vip4);
     expect((await mesh.curl("http://web/after-death")).code).toBe("200");
@@ -115,7 +115,10 @@ describe.skipIf(!can)("names", () => {
 
 describe.skipIf(!can)("without a config server", () => {
   test("traffic continues, an agent restarts from disk, and a change arrives once the server is back", async () => {
-    await eventually("connected", async () => (await mesh.status("a"))?.server.isConnected);
+    await eventually(
+      "the agent connects to the config server",
+      async () => (await mesh.status("a"))?.server.isConnected,
+    );
     await mesh.kill("server");
     expect((await mesh.curl("http://web/no-server")).code).toBe("200");
     await mesh.kill("b");
@@ -127,11 +130,14 @@ describe.skipIf(!can)("without a config server", () => {
     mesh.startAgent("b");
     const { snapshotFrom } = await mesh.untilServing("b");
     expect(snapshotFrom).toBe("disk");
-    await eventually("a request", async () => (await mesh.curl("http://web/disk")).code === "200");
+    await eventually(
+      "a request succeeds",
+      async () => (await mesh.curl("http://web/disk")).code === "200",
+    );
     const ms = Math.round(performance.now() - startedMs);
     console.log(`agent restarted without a server: serves from disk after ${ms} ms`);
     mesh.startServer();
-    await eventually("both connected again", async () => {
+    await eventually("both agents reconnect", async () => {
       const all = await Promise.all([mesh.status("a"), mesh.status("b")]);
       return all.every((one) => one?.server.isConnected === true);
     });

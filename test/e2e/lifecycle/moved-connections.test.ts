@@ -67,10 +67,14 @@ test.skipIf(!can)(
     }
     for (const hosts of [["a"], ["b"], ["a", "b"]] as const) {
       const old = await Promise.all(hosts.map(upgrade));
-      await eventually("the old processes end", () => !old.some(isRunning), PATIENCE_MS);
+      await eventually("the old processes exit", () => !old.some(isRunning), PATIENCE_MS);
     }
     const resumed = () => mesh.metric("a", "ironmesh_connections_resumed_total");
-    await eventually("all are resumed", async () => (await resumed()) >= QUIET + 2, PATIENCE_MS);
+    await eventually(
+      "all connections are resumed",
+      async () => (await resumed()) >= QUIET + 2,
+      PATIENCE_MS,
+    );
     writeFileSync(stop, "");
     for (const [log] of clients) {
       const outcome = await eventually(
@@ -82,7 +86,7 @@ test.skipIf(!can)(
     }
     for (const host of ["a", "b"] as const) {
       await eventually(
-        "nothing is left open",
+        "all connections and descriptors are closed",
         async () =>
           (await mesh.status(host))?.openConnections === 0 &&
           descriptorsOf((await mesh.untilServing(host)).pid) < QUIET / 2,

@@ -90,7 +90,7 @@ if (can)
     await writeCredential(credentialDir, "shop", await testCa(), ["shop.example.com"]);
     await mesh.meshctl("grant", "add", "a", "default/edge");
     await mesh.apply(GATEWAYS + peerWorkload("calls", UID.grpc, 80, PEERS.grpc, "GRPC"));
-    await eventually("the gRPC server", () => mesh.log("grpc").includes("serving"), 30_000);
+    await eventually("the gRPC server starts", () => mesh.log("grpc").includes("serving"), 30_000);
   });
 afterAll(async () => {
   await container?.remove();
@@ -131,7 +131,7 @@ async function upgrade(host: Member): Promise<number> {
 }
 const upgradeBoth = () => Promise.all([upgrade("a"), upgrade("b")]);
 const untilEnded = (...pids: readonly number[]) =>
-  eventually(`processes ${pids} end`, () => !pids.some(isRunning), 20_000);
+  eventually(`processes ${pids} exit`, () => !pids.some(isRunning), 20_000);
 const oldOn = async (host: Member) => (await mesh.status(host))?.oldProcesses ?? [];
 const untilOld = (host: Member, ...pids: readonly number[]) =>
   eventually(`${host} shows the old processes ${pids}`, async () => {
@@ -200,7 +200,7 @@ test("the serving agent counts old streams in its byte metrics and towards maxCo
 
 test("a new policy closes a denied client's stream in an old process, and no other stream", async () => {
   await mesh.apply(DENY_CLIENT);
-  await eventually("the tunnel is cut", () => tunnel.failures.length > 0);
+  await eventually("the tunnel is closed", () => tunnel.failures.length > 0);
   for (const holder of lasting) await holder.expectAlive();
   await mesh.meshctl("delete", "authorizationpolicy", "revoked");
 });
@@ -210,14 +210,14 @@ test("open streams do not block an upgrade, and an operator can stop an old proc
   const loops = loopsOf((await mesh.untilServing("a")).pid);
   second = await upgrade("a");
   await untilOld("a", first[0] ?? 0, second);
-  await eventually("a thread without connections ends", () => loopsOf(second) < loops, 20_000);
+  await eventually("a thread without connections exits", () => loopsOf(second) < loops, 20_000);
   expect((await mesh.check("a")).stdout).toContain(`can end pid ${first[0]}`);
   await untilEnded(await upgrade("a"));
   await untilOld("a", first[0] ?? 0, second);
   await later.expectAlive();
   process.kill(second, "SIGTERM");
   await untilEnded(second);
-  await eventually("the client notices", () => later.failures.length > 0);
+  await eventually("the client sees the connection fail", () => later.failures.length > 0);
   expect(later.failures).toHaveLength(1);
   const lost = await mesh.metric("a", "ironmesh_connections_lost_total", "old_process_ended");
   expect(lost).toBe(1);
@@ -225,7 +225,9 @@ test("open streams do not block an upgrade, and an operator can stop an old proc
 
 test("old processes exit when their streams end, which frees their share of maxConnections", async () => {
   for (const holder of lasting) await holder.end();
-  await eventually("the gRPC status", () => lasting[0]?.log().includes("grpc status 0\n"));
+  await eventually("the gRPC stream ends with status 0", () =>
+    lasting[0]?.log().includes("grpc status 0\n"),
+  );
   await untilEnded(...first);
   expect((await mesh.curl("http://limited/")).code).toBe("200");
   await mesh.accessOf("b", "/peer.Peer/Hold");
@@ -243,6 +245,6 @@ test("old processes stop with the serving agent", async () => {
   await holder.expectAlive();
   process.kill((await mesh.untilServing("a")).pid, "SIGTERM");
   await untilEnded(old);
-  await eventually("the client notices", () => holder.failures.length > 0);
+  await eventually("the client sees the connection fail", () => holder.failures.length > 0);
   expect(holder.failures).toHaveLength(1);
 });

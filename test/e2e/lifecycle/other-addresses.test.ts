@@ -41,7 +41,7 @@ describe.skipIf(!can)("a host's other addresses", () => {
     expect(await callerSeen(ADDRESS.b)).toBe("client");
     for (const address of [`[${ADDRESS6.b}]`, SECOND])
       await eventually(
-        `calls to ${address} are carried`,
+        `requests to ${address} have the client's identity`,
         async () => (await callerSeen(address)) === "client",
         20_000,
       );

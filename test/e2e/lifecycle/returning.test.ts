@@ -33,7 +33,7 @@ if (isFull)
       await Bun.sleep((LIFETIME_SECONDS + 10) * 1_000);
       mesh.startAgent("b");
       await eventually(
-        "a page of the host that came back",
+        "a request to the restarted host succeeds",
         async () => {
           const page = await mesh.curl("-m", "2", "http://web/after").catch(() => undefined);
           return page?.code === "200";

@@ -92,12 +92,15 @@ describe.skipIf(!can)("an agent that receives SIGTERM", () => {
       const agent = mesh.startAgent(host);
       await mesh.untilServing(host);
       const { vip4 } = await mesh.vipOf("web.default.mesh");
-      await eventually("a request", async () => (await mesh.curl("http://web/up")).code === "200");
+      await eventually(
+        "a request succeeds",
+        async () => (await mesh.curl("http://web/up")).code === "200",
+      );
       expect(await begin(client, vip4)).toContain("first");
       const ended = endOf(agent);
       agent.kill("SIGTERM");
       const listener = { host: "127.0.0.1", port: 15001 };
-      await eventually("it accepts no more", async () => {
+      await eventually("the agent stops accepting connections", async () => {
         const dialled = await here.run((kit, options) => kit.converse(options), listener);
         return dialled.how === "refused";
       });

@@ -60,7 +60,10 @@ describe.skipIf(!can)("an agent that is upgraded in place", () => {
   for (const host of ["a", "b"] as const satisfies readonly Member[]) {
     test(`finishes in-flight requests and serves one more request on an idle connection: host ${host}`, async () => {
       const { vip4 } = await mesh.vipOf("web.default.mesh");
-      await eventually("a request", async () => (await mesh.curl("http://web/up")).code === "200");
+      await eventually(
+        "a request succeeds",
+        async () => (await mesh.curl("http://web/up")).code === "200",
+      );
       const before = await pidOf(host);
       const [upload, kept] = [`upload ${host}`, `kept ${host}`];
       expect(await send(upload, vip4, UPLOAD, "first")).toContain("first");
@@ -95,6 +98,9 @@ describe.skipIf(!can)("an agent that is upgraded in place", () => {
     expect(stderr).toContain("the new process exited with 3");
     expect(await pidOf("a")).toBe(before);
     expect((await mesh.curl("http://web/after-all")).code).toBe("200");
-    await eventually("its session", async () => (await mesh.status("a"))?.server.isConnected);
+    await eventually(
+      "the agent connects to the config server",
+      async () => (await mesh.status("a"))?.server.isConnected,
+    );
   });
 });

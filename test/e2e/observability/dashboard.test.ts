@@ -70,7 +70,7 @@ test("real agents report their redirect, load and certificates to their own serv
 test("a server without agents shows the other server's hosts, traffic, recordings and denials", async () => {
   const second = await viewsAt(SECOND_PORT);
   await eventually(
-    "the hosts' reports",
+    "the hosts' reports arrive",
     async () => {
       const { hosts, missing } = await second<HostsPage>("hosts");
       return missing.length === 0 && hosts.every(({ report }) => report?.redirect.isApplied);
@@ -83,7 +83,7 @@ kind: AuthorizationPolicy
 metadata: { name: closed-path }
 spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/closed] } }] }] }`);
   const recording = await eventually(
-    "the recording",
+    "the denied request is recorded",
     async () => {
       await mesh.hosts.run("a", ["curl", "-s", "http://web/closed"], { uid: UID.client });
       const [first] = (await second<RecordingsPage>("../recordings")).recordings;
@@ -117,7 +117,7 @@ spec: { action: DENY, rules: [{}] }`);
   expect(await status()).toBe("403");
   const view = await viewsAt(SECOND_PORT);
   const { version } = await eventually(
-    "the change",
+    "the change is listed",
     async () => (await view<ChangesPage>("changes?text=mistake")).changes[0],
   );
   const { undo = "" } = await view<ChangePage>(`change?version=${version}`);

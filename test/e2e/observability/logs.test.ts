@@ -67,7 +67,7 @@ exporters: { otlp_http: { endpoint: "http://127.0.0.1:4318", encoding: json, com
 service: { pipelines: { logs: { receivers: [otlp], exporters: [otlp_http] } } }`,
   );
   hosts.spawn("c", [built, "--config", `${logDir}/otelcol.yaml`], { uid: 0, log: "otelcol" });
-  await eventually("the collector", async () =>
+  await eventually("the collector listens", async () =>
     (await hosts.run("c", ["ss", "-ltn"], { uid: 0 })).stdout.includes(":4317"),
   );
 }
@@ -146,10 +146,12 @@ spec:
   await mesh.curl("http://web/slow/2100");
   const read = (name: string) =>
     existsSync(`${logDir}/${name}`) && readFileSync(`${logDir}/${name}`, "utf8");
-  expect(await eventually("the file", () => read("slow.log") || undefined)).toBe(
-    "b /slow/2100 200\n",
+  expect(
+    await eventually("the access log file is written", () => read("slow.log") || undefined),
+  ).toBe("b /slow/2100 200\n");
+  const exported = JSON.parse(
+    await eventually("the OTLP export arrives", () => read("otlp") || undefined),
   );
-  const exported = JSON.parse(await eventually("the export", () => read("otlp") || undefined));
   expect(exported.resourceLogs[0].scopeLogs[0].logRecords).toMatchObject([
     {
       body: { stringValue: "/slow/2100" },

@@ -176,7 +176,7 @@ timed(can, "Prometheus", () => {
       ];
       // Their irate() needs requests between the last two scrapes of both agents.
       const busy = 'count(irate(istio_requests_total{response_code="200"}[1m]) > 0) == 2';
-      const { value } = await eventually("a busy moment", async () => {
+      const { value } = await eventually("both agents report a request rate", async () => {
         await mesh.curl("http://web/size/2000");
         return (await query(busy))[0];
       });
@@ -273,7 +273,7 @@ timed(can, "Prometheus", () => {
       method: "PUT",
     });
     await eventually(
-      "new certificates",
+      "new certificates are written and served",
       async () => written() !== writtenBefore && (await served()) !== servedBefore,
     );
     const started = 'process_start_time_seconds{instance="a"}';
@@ -458,7 +458,7 @@ service: { pipelines: { metrics: { receivers: [otlp], exporters: [otlp_http] } }
     log: "otelcol",
   });
   await eventually(
-    "the collector",
+    "the collector listens",
     async () => (await curl(`http://${ADDRESS.c}:4318/`)).code === 0,
   );
 }

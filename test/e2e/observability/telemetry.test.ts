@@ -107,7 +107,7 @@ service: { pipelines: { traces: ${pipeline}, metrics: ${pipeline}, logs: ${pipel
   );
   const built = (await runOrThrow(["bash", ".ci/collector"], { timeoutMs: 1_800_000 })).trim();
   mesh.hosts.spawn("c", [built, "--config", `${files}/otelcol.yaml`], { uid: 0, log: "otelcol" });
-  await eventually("the collector", async () =>
+  await eventually("the collector listens", async () =>
     (await mesh.hosts.run("c", ["ss", "-ltn"], { uid: 0 })).stdout.includes(":4318"),
   );
 }
@@ -133,7 +133,7 @@ test("all three signals of both agents reach a collector behind TLS, by gRPC and
   for (const name of ["grpc", "http"] as const) {
     await exportTo(name);
     const wanted = { traces: `/by-${name}`, logs: `logged /by-${name}`, metrics: `via-${name}` };
-    await eventually(`the exports by ${name}`, async () => {
+    await eventually(`the exports of ${name} arrive`, async () => {
       await mesh.curl(`http://web/by-${name}`);
       await Bun.sleep(300);
       return Object.entries(wanted).every(([signal, text]) => {
@@ -175,7 +175,7 @@ test("the upstream local address in the source agent's log is the remote address
       .split("\n")
       .flatMap((line) => (line.startsWith(start) ? (line.split(" ")[at] ?? []) : []));
   for (const protocol of ["HTTP/1.1", "TCP"]) {
-    await eventually(`the two ends of ${protocol}`, () =>
+    await eventually(`both ends of ${protocol} are reported`, () =>
       column(`a ${protocol}`, 2).some((end) => column(`b ${protocol}`, 3).includes(end)),
     );
     expect(column(`b ${protocol}`, 2).at(-1)).toMatch(/^[\d.]+:[1-9]\d*$/);
@@ -185,7 +185,9 @@ test("the upstream local address in the source agent's log is the remote address
 test("a collector with a certificate for another name gets nothing", async () => {
   await exportTo("impostor");
   await mesh.curl("http://web/secret");
-  await eventually("the warning", () => /OTLP export failed.*impostor/.test(mesh.log("agent-b")));
+  await eventually("the warning is logged", () =>
+    /OTLP export failed.*impostor/.test(mesh.log("agent-b")),
+  );
   expect(read("traces") + read("logs")).not.toContain("/secret");
   for (const host of ["a", "b"] as const)
     expect(await mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);

@@ -157,8 +157,8 @@ if (can)
     files.copy(otelcol, "otelcol");
     writeFileSync(`${directory}/otelcol.yaml`, COLLECTOR);
     startCollector();
-    await eventually("the collector", () => tryGet("a", "http://127.0.0.1:4318/"));
-    await eventually("Jaeger", () => tryGet("c", `${JAEGER}/services`));
+    await eventually("the collector listens", () => tryGet("a", "http://127.0.0.1:4318/"));
+    await eventually("Jaeger responds", () => tryGet("c", `${JAEGER}/services`));
     await mesh.apply(MESH);
     await exportBy("grpc");
     await startApps();
@@ -173,7 +173,7 @@ timed(can, "traces", () => {
     const url = `http://${ADDRESS.a}:8000/buy`;
     const page = await mesh.hosts.run("c", [...browser, url], { uid: 0 }, 100_000);
     expect(page.stdout).toContain("42 in stock");
-    const id = await eventually("the trace of the app", async () => {
+    const id = await eventually("the app's trace arrives", async () => {
       const found = await tryGet("c", `${JAEGER}/traces?service=stock-app`);
       return /"traceID":"(\w+)"/.exec(found ?? "")?.[1];
     });
@@ -212,7 +212,10 @@ timed(can, "traces", () => {
       const server = spans.find(({ kind }) => kind === 2);
       seen.push({ ...server?.resource, ...server?.tags, "guid:x-request-id": "" });
       const sent = () => mesh.metric("b", "ironmesh_otlp_sent_total", `provider="${provider}"`);
-      await eventually(`the count of ${provider}`, async () => (await sent()) >= 100);
+      await eventually(
+        `the spans sent to ${provider} are counted`,
+        async () => (await sent()) >= 100,
+      );
     }
     expect(seen[0]).toMatchObject({
       "service.name": "backend.default",
@@ -229,8 +232,12 @@ timed(can, "traces", () => {
     await exportBy("wrong");
     await call("/refused");
     const lost = () => mesh.metric("b", "ironmesh_otlp_dropped_total", 'reason="refused"');
-    expect(await eventually("the loss", async () => (await lost()) || undefined)).toBe(1);
-    await eventually("the warning", () => mesh.log("agent-b").includes("HTTP status 404"));
+    expect(
+      await eventually("the lost spans are counted", async () => (await lost()) || undefined),
+    ).toBe(1);
+    await eventually("the warning is logged", () =>
+      mesh.log("agent-b").includes("HTTP status 404"),
+    );
   });
 
   test("requests pass while the collector is down, and their spans arrive when it is back", async () => {
@@ -238,7 +245,9 @@ timed(can, "traces", () => {
     collector.kill("SIGKILL");
     await once(collector, "exit");
     const id = await call("/meanwhile");
-    await eventually("the warning", () => mesh.log("agent-b").includes("OTLP export failed"));
+    await eventually("the warning is logged", () =>
+      mesh.log("agent-b").includes("OTLP export failed"),
+    );
     for (const host of ["a", "b"] as const)
       expect(await mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);
     startCollector();

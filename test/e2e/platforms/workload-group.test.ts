@@ -82,7 +82,7 @@ describe.skipIf(!can)("a WorkloadGroup", () => {
       );
     await mesh.apply(probing("grep -q 'CapEff:.*[^0[:space:]]' /proc/self/status"));
     const reason = "the app of default/vms is not ready: exit code 1";
-    await eventually("a program that looks for privileges", async () =>
+    await eventually("the probe that requires capabilities fails", async () =>
       (await mesh.status("b"))?.warnings?.some(({ message: found }) => found === reason),
     );
     await untilStatus("503");

@@ -44,7 +44,7 @@ async function startIssuer(key: string): Promise<void> {
     uid: UID.outside,
     log: "issuer",
   });
-  await eventually("the issuer answers", async () => (await token()) !== "");
+  await eventually("the issuer responds", async () => (await token()) !== "");
 }
 async function stopIssuer(): Promise<void> {
   const ended = new Promise((resolve) => issuer.once("exit", resolve));
@@ -72,7 +72,7 @@ beforeAll(async () => {
   mesh = await Mesh.up();
   await startIssuer("first");
   await mesh.apply(`${USERS}${RESOURCES}`);
-  await eventually("the policies hold", async () => (await call("/users")).code === "403");
+  await eventually("the policies are enforced", async () => (await call("/users")).code === "403");
 });
 afterAll(() => mesh?.down());
 
@@ -101,7 +101,7 @@ describe.skipIf(!can)("JWT authentication", () => {
     );
     await startIssuer("second");
     const next = await token();
-    await eventually("the new key is known", async () => (await codeOf(next)) === "200");
+    await eventually("the new key is accepted", async () => (await codeOf(next)) === "200");
     expect(await codeOf(old)).toBe("401");
   });
 });

@@ -62,7 +62,9 @@ if (can)
       log: "authority",
     });
     stop = () => void server.kill();
-    await eventually("the authority", () => mesh.log("authority").includes("gRPC server at"));
+    await eventually("the ext_authz server starts", () =>
+      mesh.log("authority").includes("gRPC server at"),
+    );
     await mesh.apply(MESH);
   });
 afterAll(() => mesh?.down());
@@ -104,7 +106,10 @@ timed(can, "Istio's authority", () => {
 
   test("while ext_authz is down, requests are denied unless failOpen is set", async () => {
     stop();
-    await eventually("its end", async () => (await get("/grpc/a")).code === "503");
+    await eventually(
+      "requests fail while ext_authz is down",
+      async () => (await get("/grpc/a")).code === "503",
+    );
     expect([(await get("/http/a")).code, (await get("/open/a")).code]).toEqual(["403", "200"]);
     expect(
       await mesh.metric("b", "ironmesh_ext_authz_checks_total", 'result="failed"'),

@@ -72,7 +72,7 @@ describe.skipIf(!can)("a host that boots", () => {
     const successor = (await mesh.status("b"))?.pid ?? 0;
     process.kill(successor, "SIGKILL");
     // Its sockets are free once the process is gone.
-    await eventually("its end", async () => !existsSync(`/proc/${successor}`));
+    await eventually("the new agent process exits", async () => !existsSync(`/proc/${successor}`));
     mesh.startAgent("b");
     await mesh.untilServing("b");
   });
@@ -104,24 +104,27 @@ describe.skipIf(!can)("a host whose firewall was flushed", () => {
     mesh.startAgent("b");
     await mesh.untilServing("b");
     expect(await getPlain(ADDRESS.b)).toContain("200");
-    await eventually("a request", async () => (await mesh.curl("http://web/back")).code === "200");
+    await eventually(
+      "a request succeeds",
+      async () => (await mesh.curl("http://web/back")).code === "200",
+    );
     expect((await mesh.redirect("b", "status")).stdout).toContain("as planned");
   });
 
   test("is repaired by its agent, which is not ready meanwhile and logs the rejected clients", async () => {
-    await eventually("an agent that is not ready", async () => {
+    await eventually("the agent reports that it is not ready", async () => {
       await emptyFirewall();
       for (let i = 0; i < 20; i++) if (!(await mesh.isReady("b"))) return true;
       return false;
     });
-    await eventually("a ready one", () => mesh.isReady("b"));
-    await eventually("the app", async () => (await getPlain(ADDRESS.b)).includes("200"));
+    await eventually("the agent is ready", () => mesh.isReady("b"));
+    await eventually("the app responds", async () => (await getPlain(ADDRESS.b)).includes("200"));
     expect(mesh.log("agent-b")).toMatch(
       /another program changed the redirect rules.*"changed":\["/,
     );
     expect((await mesh.redirect("b", "status")).stdout).toContain("as planned");
     // These connections arrived in the previous test, while no agent ran.
-    await eventually("the refusals", () =>
+    await eventually("the rejected plaintext connections are logged", () =>
       /refused plaintext connections.*10\.79\.1\.3 to port 8080/.test(mesh.log("agent-b")),
     );
     expect((await mesh.status("b"))?.redirect.refused).toBeGreaterThan(1);
@@ -132,8 +135,10 @@ describe.skipIf(!can)("a host whose firewall was flushed", () => {
     expect([holder > 1, others]).toEqual([true, []]);
     process.kill(holder, "SIGKILL");
     // The agent may be comparing the rules at that moment, in which case it logs no reason.
-    await eventually("another holder", async () => (await holders()).some((one) => one !== holder));
-    await eventually("the guard", async () =>
+    await eventually("a new guard process starts", async () =>
+      (await holders()).some((one) => one !== holder),
+    );
+    await eventually("the guard table exists", async () =>
       (await onB("nft", "list", "tables")).includes("inet ironmesh_guard\n"),
     );
   });
@@ -141,7 +146,7 @@ describe.skipIf(!can)("a host whose firewall was flushed", () => {
   test("has neither guard nor redirect after `redirect remove`, though its agent runs", async () => {
     expect((await mesh.redirect("b", "remove")).stderr).toBe("");
     expect(await onB("nft", "list", "tables")).not.toContain("ironmesh");
-    await eventually("the agent's word", () =>
+    await eventually("the agent logs the removal of the redirect", () =>
       mesh.log("agent-b").includes("`meshctl redirect remove` removed"),
     );
     expect(await onB("nft", "list", "tables")).not.toContain("ironmesh");
@@ -197,7 +202,7 @@ describe.skipIf(!can)("a port that is OPEN while the agent is down", () => {
     };
     expect(await isCounted()).toBe(true);
     await mesh.kill("b");
-    await eventually("the app alone", async () => {
+    await eventually("connections reach the app without the agent", async () => {
       const seen = [await readGreeting(outside), await readGreeting(localUser)];
       return seen.join() === `from ${ADDRESS.c},from ${ADDRESS.b}`;
     });
@@ -206,9 +211,9 @@ describe.skipIf(!can)("a port that is OPEN while the agent is down", () => {
     await mesh.untilServing("b");
     expect(await isCounted()).toBe(true);
     expect((await mesh.redirect("b", "remove")).stderr).toBe("");
-    await eventually("no redirect", async () => (await isCounted()) === false);
+    await eventually("connections bypass the agent", async () => (await isCounted()) === false);
     expect((await mesh.redirect("b", "apply")).stderr).toBe("");
-    await eventually("the redirect", isCounted);
+    await eventually("connections are redirected", isCounted);
   });
 });
 
@@ -277,7 +282,10 @@ describe.skipIf(!can)("plaintext connections that are open when their port is de
     expect(stdout.match(/is connected to 10\.79\.1\.2:9100 in plaintext/g)).toHaveLength(2);
     expect((await mesh.check("b")).stdout).toContain("past-the-agent");
     await mesh.apply(STRICT);
-    await eventually("both are reset", async () => (await talk(outside, "strict")) === "ended");
+    await eventually(
+      "the plaintext connection is reset",
+      async () => (await talk(outside, "strict")) === "ended",
+    );
     for (const caller of callers) expect(await talk(caller, "strict")).toBe("ended");
     expect(await app.run((kit) => kit.counts.get("closed"))).toBe(2);
     expect(mesh.log("agent-b")).toMatch(/reset plaintext connections.*2/);

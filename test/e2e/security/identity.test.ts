@@ -223,8 +223,9 @@ describe.skipIf(!can)("meshctl explain", () => {
     const job = { host: raw.vip4, port: 9000, send: "x", ends: true };
     const { text, how } = await client.run((kit, o) => kit.converse(o), job);
     expect([text, how === "end" || how === "reset"]).toEqual(["", true]);
-    const { decision_id: id = "" } = await eventually("the cut connection's record", () =>
-      mesh.refusalsOf("b").find((one) => one.path === undefined),
+    const { decision_id: id = "" } = await eventually(
+      "the closed connection's denial is logged",
+      () => mesh.refusalsOf("b").find((one) => one.path === undefined),
     );
     const { explanation } = JSON.parse(await mesh.meshctl("explain", id, "-o", "json"));
     expect(explanation).toMatchObject({
@@ -265,7 +266,7 @@ describe.skipIf(!can)("HBONE with a peer that has no agent", () => {
     expect(counted).toMatchObject({ ...fine, tail: "1000\n" });
     const opened = "istio_tcp_connections_opened_total";
     const labels = ["/sa/client", "mutual_tls"];
-    await eventually("two connections of the client's", async () => {
+    await eventually("two connections from the client are counted", async () => {
       return (await mesh.metric("b", opened, 'reporter="destination"', ...labels)) >= 2;
     });
   });

@@ -80,7 +80,7 @@ describe.skipIf(!can)("an unprivileged local user", () => {
     expect(mesh.log("agent-b")).toContain("metrics port is in use; retrying");
     process.kill(neighbour.pid);
     const root = { uid: 0 };
-    await eventually("the metrics", async () => {
+    await eventually("the metrics port responds", async () => {
       const url = "http://127.0.0.1:15020/healthz/ready";
       return (await mesh.hosts.run("b", ["curl", "-s", url], root)).stdout === "ready\n";
     });

@@ -69,7 +69,7 @@ describe.skipIf(!can)("policies with unknown fields", () => {
         ],
       }),
     ]);
-    await eventually("the policies hold", async () => (await codeOf("/ext")) === "403");
+    await eventually("the policies are enforced", async () => (await codeOf("/ext")) === "403");
     expect([await codeOf("/claims"), await codeOf("/")]).toEqual(["403", "200"]);
     const closed = [
       ["AuthorizationPolicy default/claims", ["spec.rules[0].when[0].key"]],

@@ -118,10 +118,16 @@ timed(can, "Open Policy Agent", () => {
     const codes = async () => [(await get("/text/a")).code, (await get("/open/a")).code];
     expect(await codes()).toEqual(["401", "401"]);
     agent.kill("SIGKILL");
-    await eventually("its end", async () => (await get("/open/a")).code === "200");
+    await eventually(
+      "requests fail open while OPA is down",
+      async () => (await get("/open/a")).code === "200",
+    );
     expect(await codes()).toEqual(["403", "200"]);
     await startAgent("opa-again");
-    await eventually("its return", async () => (await get("/open/a")).code === "401");
+    await eventually(
+      "OPA checks requests again",
+      async () => (await get("/open/a")).code === "401",
+    );
     expect(await codes()).toEqual(["401", "401"]);
   });
 });

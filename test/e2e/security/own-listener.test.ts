@@ -38,6 +38,6 @@ describe.skipIf(!can)("captureMode NONE", () => {
     await eventually("the client is served", () => isServed(UID.client));
     expect(await isServed(UID.unmanaged)).toBe(false);
     await mesh.apply(sidecar("IPTABLES"));
-    await eventually("the port is nobody's again", async () => !(await isServed(UID.client)));
+    await eventually("the client is no longer served", async () => !(await isServed(UID.client)));
   });
 });

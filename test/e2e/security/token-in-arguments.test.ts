@@ -59,11 +59,11 @@ test.skipIf(!isBuilt).each([
   const ended = new Promise((done) => child.once("exit", done));
   const before = callers.length;
   try {
-    await eventually("a connection by that token", async () => callers.length > before);
+    await eventually("the agent connects with that token", async () => callers.length > before);
     expect(seen(child, "cmdline")).not.toContain(token);
     expect(seen(child, "cmdline").split("\0").slice(1, 3)).toEqual(after);
     expect(seen(child, "environ")).not.toContain(token);
-    await eventually("the warning", async () => stderr.includes("next time:"));
+    await eventually("the warning is logged", async () => stderr.includes("next time:"));
     expect(stderr).toContain("every user of this host can read");
     expect(stderr).not.toContain(token);
   } finally {

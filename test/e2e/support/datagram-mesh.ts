@@ -70,7 +70,7 @@ export class DatagramMesh {
   untilEchoed(remote: Remote, options: Partial<DatagramsOptions> = {}): Promise<boolean> {
     const sendToLogs = (): Promise<Replies> =>
       this.sendToLogs(remote, { withinMs: 300, ...options });
-    return eventually("an answer", async () => (await sendToLogs()).length === 1, 20_000);
+    return eventually("a reply arrives", async () => (await sendToLogs()).length === 1, 20_000);
   }
 
   /** The number of datagrams that the app received, by source. */
@@ -107,7 +107,7 @@ export class DatagramMesh {
     const isIt = (flow: FlowLine): boolean =>
       flow.datagrams_received === received && cluster.test(flow.upstream_cluster ?? "");
     try {
-      return await eventually(`the flow's line on ${host}`, () => this.flowsOf(host).find(isIt));
+      return await eventually(`the flow is logged on ${host}`, () => this.flowsOf(host).find(isIt));
     } catch (cause) {
       const last = JSON.stringify(this.flowsOf(host).slice(-4));
       throw new Error(`${(cause as Error).message}; the last flows: ${last}`);
@@ -124,7 +124,7 @@ export class DatagramMesh {
     const tap = this.mesh.hosts.spawn("c", args, { uid: 0, log });
     await eventually("tcpdump listens", () => this.mesh.log(log).includes("listening on"));
     await work();
-    await eventually("the wire's datagrams", () => isWhole(this.mesh.log(log)));
+    await eventually("tcpdump captures the datagrams", () => isWhole(this.mesh.log(log)));
     tap.kill();
     return this.mesh.log(log);
   }

@@ -102,7 +102,7 @@ export class Mesh {
     );
     this.hosts.spawn("b", ["node", app], { uid: UID.backend, log: "backend" });
     this.startServer();
-    await eventually("the config server", () => /^config server /m.test(this.log("server")));
+    await eventually("the config server starts", () => /^config server /m.test(this.log("server")));
     const state = this.stateOf("server");
     const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
     const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];

@@ -68,14 +68,14 @@ export class Sites {
     const state = this.#directoryFor("server", UID.server);
     const args = ["server", "--state-dir", state, "--advertise", SERVER];
     this.spawn("r", [...this.#meshctl, ...args], { uid: UID.server, log: "server" });
-    await eventually("the config server", () => /^config server /m.test(this.log("server")));
+    await eventually("the config server starts", () => /^config server /m.test(this.log("server")));
     const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
     const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];
     await this.meshctl("login", `https://${SERVER}:15010`, ...known, "--context", "e2e");
     for (const host of SITE_HOSTS) await this.#join(host, accounts[host]);
     await this.apply(resources);
     for (const host of SITE_HOSTS)
-      await eventually(`the agent on ${host}`, async () =>
+      await eventually(`the agent on ${host} applies the redirect`, async () =>
         (await this.#agent(host, "status")).stdout.includes("applied"),
       );
   }

@@ -13,7 +13,7 @@ export async function startConsul(hosts: Hosts): Promise<void> {
   const command = [consulExecutable(), "agent", "-dev", "-bind=127.0.0.1", "-client=127.0.0.1"];
   hosts.spawn("c", command, { uid: 0, log: "consul" });
   await eventually(
-    "Consul",
+    "Consul elects a leader",
     async () => {
       const leader = ["curl", "-s", "http://127.0.0.1:8500/v1/status/leader"];
       return (await hosts.run("c", leader, { uid: 0 })).stdout.includes(":8300");
@@ -33,7 +33,7 @@ export async function startSecondServer(mesh: Mesh): Promise<void> {
   const command = [mesh.executable, "server", ...words, ...listen];
   mesh.hosts.spawn("c", command, { uid: UID.server, log: "server-2" });
   await eventually(
-    "the second server",
+    "the second server starts",
     () => /^config server /m.test(mesh.log("server-2")),
     20_000,
   );

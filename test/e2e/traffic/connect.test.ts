@@ -137,7 +137,7 @@ describe.skipIf(!can)("connect()", () => {
       nft add rule inet lossy first tcp dport ${LATE} counter drop`;
     expect((await rootOfB(closed)).stderr).toBe("");
     const calls = Promise.all([ADDRESS.b, ADDRESS6.b].map((to) => dial("a", to, LATE)));
-    await eventually("both were lost", async () =>
+    await eventually("both SYN packets are dropped", async () =>
       /packets [2-9] /.test((await rootOfB("nft list table inet lossy")).stdout),
     );
     const late = `\n    - { name: late, ports: [{ port: ${LATE}, protocol: TCP }] }\n---`;

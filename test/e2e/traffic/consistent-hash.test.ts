@@ -29,7 +29,7 @@ for (const when of can ? ["by real agents"] : [])
         await instance.run((kit, port) => kit.echoDatagrams(port), DATAGRAMS.echo + i);
       await mesh.apply(`${instanceText(0)}---${instanceText(1)}`);
       vip = (await mesh.vipOf("statsd.default.mesh")).vip4;
-      await eventually("an answer", async () => (await count("begin")).length > 0, 20_000);
+      await eventually("a reply arrives", async () => (await count("begin")).length > 0, 20_000);
     });
     afterAll(() => mesh?.down());
 
@@ -56,7 +56,7 @@ for (const when of can ? ["by real agents"] : [])
       expect(Math.min(...without)).toBeGreaterThan(0);
 
       await mesh.apply(BY_SOURCE);
-      const by = await eventually("one instance gets all", async () => {
+      const by = await eventually("one instance receives all datagrams", async () => {
         const found = await spread(`at ${performance.now()}`);
         return found.includes(FLOWS) && found;
       });
@@ -68,11 +68,11 @@ for (const when of can ? ["by real agents"] : [])
 
       await mesh.meshctl("delete", "workload", `statsd-${one}`);
       await eventually(
-        "the other gets all",
+        "the other instance receives all datagrams",
         async () => `${await spread("without")}` === `${other}`,
       );
       await mesh.apply(instanceText(one));
-      await eventually("the first has them back", async () => {
+      await eventually("the first instance receives the datagrams again", async () => {
         return `${await spread("without")}` === `${own}`;
       });
     });

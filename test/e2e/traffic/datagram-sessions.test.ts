@@ -66,7 +66,7 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
         const log = `dtls-${kind}`;
         const dtls = hosts.spawn("b", ["sh", "-c", serve], { uid: UID.chat, log });
         const clientScript = `(echo I am ${kind}; sleep 0.5) | timeout 1.5 openssl s_client -connect ${ADDRESS.b}:${DTLS} ${key}`;
-        await eventually(`the ${kind} is heard`, async () => {
+        await eventually(`the app receives a message from the ${kind}`, async () => {
           await hosts.run(from, ["sh", "-c", clientScript], { uid });
           return on.mesh.log(log).includes(`I am ${kind}`);
         });

@@ -51,11 +51,11 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       const plain = { host: ADDRESS6.b, port: DATAGRAMS.echo, sizes: [77], withinMs: 500 };
       expect(await on.send(on.outside, plain)).toEqual([]);
       await eventually(
-        "a datagram in the clear is counted",
+        "a plaintext datagram is counted",
         async () => (await on.dropped("b", "plaintext_to_strict")) === before + 1,
       );
       await on.mesh.apply(CLIENT_ONLY);
-      await eventually("the stranger is refused", async () => {
+      await eventually("the unauthorized client is denied", async () => {
         const host = on.logs.vip6;
         return (await on.sendToLogs(on.stranger, { host, withinMs: 300 })).length === 0;
       });

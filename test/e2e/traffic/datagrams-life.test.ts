@@ -35,7 +35,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           on.mesh.startAgent(host);
           await on.mesh.untilServing(host);
           await eventually(
-            "an answer again",
+            "replies resume",
             async () => {
               return (
                 (await on.sendToLogs(on.client, { socket: "survivor", withinMs: 300 })).length === 1

@@ -130,7 +130,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         const args = ["--server", "logs", "--udp", "--port", "514", "--tag", "shop"];
         for (const text of ["first line", "second line"])
           expect((await run("logger", ...args, text)).code).toBe(0);
-        const texts = await eventually("both lines", async () => {
+        const texts = await eventually("the app receives both lines", async () => {
           const seen = await on.textsSeenByApp();
           return seen.length >= 2 && seen;
         });
@@ -148,7 +148,10 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         const script = `for i in $(seq ${counts}); do echo "shop.orders:$i|c" > /dev/udp/logs/514; done`;
         expect((await run("bash", "-c", script)).code).toBe(0);
         const wanted = Array.from({ length: counts }, (_, i) => `shop.orders:${i + 1}|c\n`);
-        await eventually("all counts", async () => (await on.textsSeenByApp()).length === counts);
+        await eventually(
+          "the app receives all counters",
+          async () => (await on.textsSeenByApp()).length === counts,
+        );
         expect((await on.textsSeenByApp()).toSorted()).toEqual(wanted.toSorted());
       });
     });
@@ -192,7 +195,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           const before = await on.dropped("b", reason);
           await on.forge({ from, to, hex });
           await eventually(
-            `one more ${reason}`,
+            `one more drop for ${reason} is counted`,
             async () => (await on.dropped("b", reason)) === before + 1,
           );
         }
@@ -204,7 +207,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     describe("UDP access control", () => {
       test("the destination's policy decides by client identity, and a denial can be explained by its id", async () => {
         await on.mesh.apply(CLIENT_ONLY);
-        await eventually("the stranger is refused", async () => {
+        await eventually("the unauthorized client is denied", async () => {
           return (await on.sendToLogs(on.stranger, { withinMs: 300 })).length === 0;
         });
         expect(await on.sendToLogs(on.client)).toEqual([64]);
@@ -215,7 +218,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         ).toEqual([]);
         expect((await on.dropped("b", "denied")) - before).toBe(3);
         expect(await on.seenByApp()).toEqual([]);
-        const { decision_id: id = "" } = await eventually("the refused flow's record", () =>
+        const { decision_id: id = "" } = await eventually("the denied flow is logged", () =>
           on.mesh.refusalsOf("b").find((one) => (one as FlowLine).protocol === "UDP"),
         );
         const { explanation } = JSON.parse(await on.mesh.meshctl("explain", id, "-o", "json"));
@@ -225,7 +228,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         });
         // An existing flow is re-evaluated, so the client needs no new socket.
         await on.mesh.meshctl("delete", "authorizationpolicy", "client-only");
-        await eventually("the stranger is heard", async () => {
+        await eventually("the previously denied client gets a reply", async () => {
           return (
             (await on.sendToLogs(on.stranger, { socket: "refused", withinMs: 300 })).length === 1
           );

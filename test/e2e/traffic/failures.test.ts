@@ -153,7 +153,7 @@ describe.skipIf(!can)("limits apply across four threads", () => {
 
   test(`--connections-max ${CONNECTIONS_MAX} rejects further connections until some close`, async () => {
     const { vip4 } = await mesh.vipOf("web.default.mesh");
-    const left = await eventually("all closed", async () => {
+    const left = await eventually("all connections are closed", async () => {
       const status = await mesh.status("a");
       return status?.openConnections === 0 && "none";
     });
@@ -178,7 +178,10 @@ describe.skipIf(!can)("limits apply across four threads", () => {
     await client.run((kit) => {
       for (const socket of kit.sockets.values()) socket.destroy();
     });
-    await eventually("room again", async () => (await mesh.status("a"))?.openConnections === 0);
+    await eventually(
+      "all connections are closed",
+      async () => (await mesh.status("a"))?.openConnections === 0,
+    );
     expect((await mesh.curl("http://web/after")).code).toBe("200");
   });
 });

@@ -155,7 +155,7 @@ if (can)
         return body === ADDRESS.c;
       });
       await setRecord("nobody", [], { fails: true });
-      await eventually("the answer is stale", async () =>
+      await eventually("the cached answer is reported as stale", async () =>
         (await lineOf("nobody")).includes("stale: 10.79.1.3 answers SERVFAIL"),
       );
       expect((await mesh.curl("http://nobody.lookup.test/")).body).toBe(ADDRESS.c);

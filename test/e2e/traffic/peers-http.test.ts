@@ -131,7 +131,11 @@ timed(can, "@grpc/grpc-js", () => {
     const late = await call("deadline");
     expect(late.code).toBe(4);
     expect(late.ms).toBeGreaterThanOrEqual(450);
-    await eventually("the server hears", async () => (await gone()) === before + 2, 30_000);
+    await eventually(
+      "the server sees both cancellations",
+      async () => (await gone()) === before + 2,
+      30_000,
+    );
   });
 });
 

@@ -142,8 +142,10 @@ timed(can, "redis-cli and Redis", () => {
       const monitor = `monitor-${host}`;
       on.spawn(`exec redis-cli -h ${host} --csv subscribe news`, log);
       on.spawn(`exec redis-cli -h ${host} monitor`, monitor);
-      await eventually("the subscription", () => on.mesh.log(log).includes('"subscribe","news",1'));
-      await eventually("the monitor", () => on.mesh.log(monitor).startsWith("OK"));
+      await eventually("the subscription is confirmed", () =>
+        on.mesh.log(log).includes('"subscribe","news",1'),
+      );
+      await eventually("MONITOR starts", () => on.mesh.log(monitor).startsWith("OK"));
       await on.sh(`seq -f 'publish news n%.0f' 2000 | redis-cli -h ${host}`);
       const wanted = Array.from({ length: 2_000 }, (_, i) => `"message","news","n${i + 1}"`);
       const pushed = (): string[] =>
@@ -152,9 +154,9 @@ timed(can, "redis-cli and Redis", () => {
           .trim()
           .split("\n")
           .filter((line) => line.includes('"message"'));
-      await eventually("all messages", () => pushed().length >= wanted.length);
+      await eventually("all messages arrive", () => pushed().length >= wanted.length);
       expect(pushed()).toEqual(wanted);
-      await eventually("the last command", () =>
+      await eventually("MONITOR shows the last command", () =>
         on.mesh.log(monitor).includes('"publish" "news" "n2000"'),
       );
       expect(on.mesh.log(monitor).match(/"publish" "news"/g)).toHaveLength(2_000);
@@ -240,10 +242,13 @@ timed(can, "mariadb and MariaDB, whose server speaks first", () => {
       `for i in $(seq 40); do (until ${to("maria", 3306)} -e "do sleep(60)"; do sleep 0.2; done) & done; wait`,
       "crowd",
     );
-    const refused = await eventually("an error in place of the greeting", async () => {
-      const { stderr } = await on.try(`${to("maria", 3306)} -e "select 1"`);
-      return stderr !== "" && stderr;
-    });
+    const refused = await eventually(
+      "the client gets an error instead of the greeting",
+      async () => {
+        const { stderr } = await on.try(`${to("maria", 3306)} -e "select 1"`);
+        return stderr !== "" && stderr;
+      },
+    );
     expect(refused).toContain("1040");
     expect(refused).toContain("Too many connections");
   });
@@ -323,7 +328,7 @@ timed(can, "a host that vanishes", () => {
     const noticedMs = Math.round(performance.now() - cutMs);
     expect(code).not.toBe(0);
     await eventually(
-      "b's ends of both are gone",
+      "b closes both mesh connections",
       async () => (await meshConnections("b")) === 0,
       30_000,
     );

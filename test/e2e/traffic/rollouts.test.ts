@@ -67,7 +67,7 @@ async function behave(behaviour: Behaviour): Promise<void> {
   const url = `http://127.0.0.1:${VERSIONS.two}/behaviour`;
   const args = ["curl", "-sf", "-X", "PUT", "-d", JSON.stringify(behaviour), url];
   await eventually(
-    "the second version",
+    "the second version responds",
     async () => (await mesh.hosts.run("b", args, { uid: UID.versionTwo })).code === 0,
   );
 }
@@ -122,7 +122,7 @@ describe.skipIf(!can)(`a Rollout with up to ${REQUESTS_MAX} requests`, () => {
     await mesh.apply(rollout("[10, 50]", "  stepRequests: 50\n"));
     let failed = 0;
     await eventually(
-      "all requests for the new version",
+      "the rollout sends all requests to the new version",
       async () => {
         failed += (await sendRequests(500)).failures;
         return (await status())?.phase === "done";
@@ -151,10 +151,13 @@ describe.skipIf(!can)(`a Rollout with up to ${REQUESTS_MAX} requests`, () => {
     await mesh.kill("server");
     await expectSameVersions();
     mesh.startServer();
-    const after = await eventually("the server again, and what agents saw", async () => {
-      const found = await status().catch(() => undefined);
-      return (found?.now.requests ?? 0) > 0 && found;
-    });
+    const after = await eventually(
+      "the restarted server reports the agents' measurements",
+      async () => {
+        const found = await status().catch(() => undefined);
+        return (found?.now.requests ?? 0) > 0 && found;
+      },
+    );
     const { sinceMs, weight, phase } = after;
     expect({ sinceMs, weight, phase }).toEqual({
       sinceMs: before?.sinceMs ?? 0,
@@ -165,7 +168,7 @@ describe.skipIf(!can)(`a Rollout with up to ${REQUESTS_MAX} requests`, () => {
     await mesh.meshctl("rollout", "promote", "shop");
     // The other data threads get the new snapshot shortly after the first.
     await eventually(
-      "the new version for all",
+      "the new version serves all requests",
       async () => (await sendRequests(100)).responses["v2"] === 100,
     );
     expect((await sendRequests(100)).responses).toEqual({ v2: 100 });

@@ -98,7 +98,7 @@ describe.skipIf(!can)("TLS passthrough through two agents", () => {
       mesh.hosts.spawn(host, ["node", app, `${port}`, word, ...files], { uid, log: word });
     await mesh.apply(RESOURCES);
     vip = await mesh.vipOf("vault.default.mesh");
-    await eventually("both versions answer", async () => {
+    await eventually("both versions respond", async () => {
       const responses = [await get("https://vault/"), await get("https://a.vault.test/")];
       return responses.every((response) => response.startsWith("v"));
     });
@@ -204,7 +204,7 @@ describe.skipIf(!can)("TLS passthrough through two agents", () => {
     expect(stdout).toContain("port 9444: TLS for secret.vault.test");
   });
   const decisionAt = (host: "a" | "b"): Promise<string> =>
-    eventually("a refusal", () => mesh.refusalsOf(host).at(-1)?.decision_id ?? false);
+    eventually("a denial is logged", () => mesh.refusalsOf(host).at(-1)?.decision_id ?? false);
 
   if (isFull)
     test("openssl s_client connects with TLS 1.2 and 1.3", async () => {

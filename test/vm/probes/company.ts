@@ -154,7 +154,7 @@ export class Company {
     await c.sh(`rm -f /root/adopted; (${run}) > /root/adopt.log 2>&1 < /dev/null &`);
     const read = (name: string): string => readFileSync(c.path(`root/${name}`), "utf8");
     const hasEnded = (): boolean => existsSync(c.path("root/adopted")) && read("adopted") !== "";
-    await eventually("the last step", hasEnded, 600_000);
+    await eventually("the last step ends", hasEnded, 600_000);
     return { code: Number(read("adopted")), log: read("adopt.log") };
   }
 
@@ -199,7 +199,7 @@ export class Company {
     if (probe.seen === undefined) return { output, seen: "" };
     const lastLogged = async (): Promise<string | undefined> =>
       (await this.#seenBy(probe)).slice(before.length).at(-1);
-    const seen = await eventually("the app notes its caller", lastLogged, LOGGED_MS).catch(
+    const seen = await eventually("the app logs its client", lastLogged, LOGGED_MS).catch(
       () => "nobody",
     );
     return { output, seen };

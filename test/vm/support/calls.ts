@@ -28,10 +28,10 @@ export async function callsOf(
   );
   const count = async (): Promise<number> =>
     Number(await machine.sh("grep -c . /tmp/calls || true"));
-  await eventually("calls run", async () => (await count()) > 20);
+  await eventually("requests succeed", async () => (await count()) > 20);
   await act();
   const there = await count();
-  await eventually("calls go on", async () => (await count()) > there + 20, 30_000);
+  await eventually("requests continue", async () => (await count()) > there + 20, 30_000);
   const lines = (
     await machine.sh(
       "touch /tmp/stop; while systemctl -q is-active calls; do sleep 0.1; done; cat /tmp/calls",

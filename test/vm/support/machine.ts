@@ -191,7 +191,7 @@ export class Machine {
 
   #hasEnded(): Promise<boolean> {
     return eventually(
-      `${this.name} is off`,
+      `${this.name} is powered off`,
       () => this.#nspawn !== undefined && isOver(this.#nspawn),
       60_000,
     );
