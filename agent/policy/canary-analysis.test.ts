@@ -48,17 +48,17 @@ const group = (requests: number, failed = 0, ms = 20): Group => {
 };
 
 test.each<[string, Group, Group, unknown]>([
-  ["enough good answers", group(900), group(100), { is: "go_on" }],
-  ["few answers", group(900), group(99), { is: "pause", because: "few_requests" }],
+  ["enough successful responses", group(900), group(100), { is: "go_on" }],
+  ["too few responses", group(900), group(99), { is: "pause", because: "few_requests" }],
   [
     "no old version to compare with",
     group(0),
     group(500),
     { is: "pause", because: "few_requests" },
   ],
-  ["some more failures", group(900), group(100, 5), { is: "pause", because: "doubt" }],
+  ["slightly more failures", group(900), group(100, 5), { is: "pause", because: "doubt" }],
   [
-    "four failures of four: chance",
+    "four failures of four, which is not significant",
     group(900),
     group(4, 4),
     { is: "pause", because: "few_requests" },
@@ -69,7 +69,7 @@ test.each<[string, Group, Group, unknown]>([
   ["1.3 times the latency", group(900, 0, 23), group(100, 0, 30), { is: "go_on" }],
   ["twice the latency", group(900), group(100, 0, 40), { is: "return", because: "latency" }],
   ["a tenth of the latency", group(900), group(100, 0, 2), { is: "go_on" }],
-  ["latencies too small to tell", group(900, 0, 0.1), group(100, 0, 1.9), { is: "go_on" }],
+  ["latencies too small to compare", group(900, 0, 0.1), group(100, 0, 1.9), { is: "go_on" }],
 ])("the verdict on %s", (_what, before, now, expected) => {
   expect(evaluateCanary(before, now, 100)).toEqual(expected as ReturnType<typeof evaluateCanary>);
 });

@@ -151,7 +151,7 @@ test("invalid server names are rejected", () => {
 describe("a malformed ClientHello is rejected", () => {
   const cases: Record<string, number[]> = {
     "two names": record(message({ extensions: sni(nameEntry("a"), nameEntry("b")) })),
-    "a name of an unknown kind": record(message({ extensions: sni(nameEntry("a", 1)) })),
+    "an unknown name type": record(message({ extensions: sni(nameEntry("a", 1)) })),
     "two lists of names": record(
       message({ extensions: [...sni(nameEntry("a")), ...sni(nameEntry("a"))] }),
     ),
@@ -163,20 +163,27 @@ describe("a malformed ClientHello is rejected", () => {
     ),
     "bytes after the list": record(message({ extensions: extension(0, [0, 4, 0, 0, 1, 97, 0]) })),
     "bytes after the extensions": record(message({ extensions: [], after: [0] })),
-    "an extension that is cut off": record(message({ extensions: [0, 0, 0] })),
+    "a truncated extension": record(message({ extensions: [0, 0, 0] })),
     "a session id of 33 bytes": record(message({ session: new Array<number>(33).fill(1) })),
     "no cipher suites": record(message({ suites: [] })),
-    "half a cipher suite": record(message({ suites: [1, 2, 3] })),
+    "a truncated cipher suite": record(message({ suites: [1, 2, 3] })),
     "no compression": record(message({ compressions: [] })),
-    "another message": record([2, ...u24(2), 3, 3]),
-    "more in its record than the message": record([...message(), 11]),
+    "another handshake message type": record([2, ...u24(2), 3, 3]),
+    "bytes after the message in its record": record([...message(), 11]),
     "an empty record": [22, 3, 1, 0, 0],
     "a record that is too long": [22, 3, 1, 0x40, 0x01, 1],
-    "a record of another kind in the middle": [...record(message().slice(0, 9)), 23, 3, 3, 0, 1],
+    "a record of another content type between fragments": [
+      ...record(message().slice(0, 9)),
+      23,
+      3,
+      3,
+      0,
+      1,
+    ],
     "a message that is too long": record([1, ...u24(HELLO_BYTES_MAX + 1), 3, 3]),
     "another protocol": text("GET / HTTP/1.1"),
     "SSL 2.0": [128, 46, 1, 3, 1],
-    "a version of the future": [22, 4, 0, 0, 9],
+    "an unknown record version": [22, 4, 0, 0, 9],
   };
   for (const [name, bytes] of Object.entries(cases))
     test(name, () => expect(read(bytes)).toEqual(MALFORMED));

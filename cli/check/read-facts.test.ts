@@ -32,9 +32,9 @@ async function findingsWith(respond: (socket: Socket) => void): Promise<readonly
 }
 
 for (const [what, response] of [
-  ["ends before it answers", ""],
-  ["ends in the middle of its answer", "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{"],
-  ["answers nonsense", "HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{"],
+  ["closes before it responds", ""],
+  ["closes in the middle of its response", "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{"],
+  ["responds with invalid JSON", "HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{"],
 ] as const)
   test(`an agent that ${what} becomes a finding, and the rest of the report is printed`, async () => {
     const findings = await findingsWith((socket) => socket.end(response));

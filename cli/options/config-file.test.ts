@@ -63,11 +63,15 @@ test("HTTP limits have defaults and bounds", () => {
 const REFUSED: readonly [name: string, text: string, says: string][] = [
   ["an unknown option", "metrix 1", "metrix"],
   ["a line with dashes", "--no-dns", ":1: "],
-  ["a value where none belongs", "no-dns yes", "no-dns"],
+  ["a value for an option that takes none", "no-dns yes", "no-dns"],
   ["a wrong value", "\nmode everything", "everything"],
-  ["another file", "config /etc/other.conf", "cannot name another"],
+  ["a nested config option", "config /etc/other.conf", "cannot name another"],
   ["exclusions that would be ignored", "exclude-port 22", "--mode all"],
-  ["an exclusion that is no block", "mode all\nexclude-cidr 10.0.0.0/40", "10.0.0.0/40"],
+  [
+    "an exclusion that is not a valid CIDR block",
+    "mode all\nexclude-cidr 10.0.0.0/40",
+    "10.0.0.0/40",
+  ],
   ["a host name as the metrics address", "metrics localhost:15020", "IP address"],
   ["a socket path that is too long", `admin-socket /${"a".repeat(107)}`, "1 to 107 bytes"],
   ["two options joined by a literal \\n", "log-dir /var/log/a\\nno-dns", ":1: the line contains"],

@@ -44,12 +44,12 @@ const WITH_HEADER = [{ key: "request.headers[x-team]", values: ["a"] }];
 
 test.each([
   ["no rule", []],
-  ["a rule of another caller", [{ from: from("shop/web") }]],
+  ["a rule for another caller", [{ from: from("shop/web") }]],
   [
-    "a rule of several callers for another path",
+    "a rule for several callers and another path",
     [{ from: from("shop/web", "shop/cart"), to: TO_A }],
   ],
-  ["a rule of all callers with a condition", [{ when: WITH_HEADER }]],
+  ["a rule for all callers with a condition", [{ when: WITH_HEADER }]],
 ])("next to %s, the suggested rule allows that request and no other", async (_, rules) => {
   await mesh.put(policy("callers", "ALLOW", rules));
   const before = admitted();

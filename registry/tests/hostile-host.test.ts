@@ -106,10 +106,10 @@ const unknownFields = (name: string): string =>
   });
 
 test.each([
-  ["fields that nobody knows", unknownFields("a".repeat(20))],
-  ["fields of other alphabets", unknownFields("\u{1f600}".repeat(4))],
+  ["unknown fields", unknownFields("a".repeat(20))],
+  ["unknown fields with non-ASCII names", unknownFields("\u{1f600}".repeat(4))],
   ["deeply nested JSON", nested(900_000)],
-  ["an answer about a decision with a deeply nested value", replyWith(nested(100_000))],
+  ["a decision reply with a deeply nested value", replyWith(nested(100_000))],
 ])("%s: only that session ends, and at once", async (_what, text) => {
   const agent = new TestAgent(server, host);
   await agent.opened();

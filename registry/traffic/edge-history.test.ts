@@ -136,7 +136,7 @@ describe("a host's traffic report", () => {
       "not_its_workload",
     ],
     [
-      "under another identity than its workload's",
+      "with an identity that is not its workload's",
       {
         source: {
           ...sample("web", "shop").source,
@@ -146,9 +146,9 @@ describe("a host's traffic report", () => {
       "not_its_workload",
     ],
     ["for another host's workload as destination", { reporter: "destination" }, "not_its_workload"],
-    ["of a service nobody declared", { service: "bank.default.mesh" }, "unknown_service"],
+    ["for an undeclared service", { service: "bank.default.mesh" }, "unknown_service"],
     [
-      "as one that serves a service it does not back",
+      "as the destination of a service that it does not back",
       {
         reporter: "destination",
         destination: sample("shop", "web").destination,
@@ -156,12 +156,12 @@ describe("a host's traffic report", () => {
       "not_its_service",
     ],
     [
-      "of a workload that does not back the service",
+      "for a destination workload that does not back the service",
       { destination: sample("shop", "web").destination },
       "unknown_peer",
     ],
     [
-      "of an endpoint under an identity it does not have",
+      "for an endpoint with the wrong identity",
       {
         destination: {
           ...sample("web", "shop").destination,

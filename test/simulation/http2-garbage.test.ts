@@ -32,7 +32,7 @@ function objectsLeft(round: () => void, requestsPerRound: number): number {
 }
 
 test.each([
-  ["a page, whose answers enter the table of their connection", false],
+  ["a page request whose response headers enter the HPACK dynamic table", false],
   ["a gRPC call", true],
 ])("%s allocates only a few objects", (_name, isCalls) => {
   const round = turnsOf(isCalls);

@@ -10,9 +10,9 @@ const HEAD = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-lengt
 /** How much of its response a server sends before it is killed. */
 const CUTS = {
   nothing: "",
-  "half a head": HEAD.slice(0, 40),
-  "a head": HEAD,
-  "half a body": `${HEAD}{"a"`,
+  "a partial response head": HEAD.slice(0, 40),
+  "a complete response head": HEAD,
+  "a partial response body": `${HEAD}{"a"`,
 };
 let response = "";
 let server: Server;

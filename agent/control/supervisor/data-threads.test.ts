@@ -380,8 +380,8 @@ test("a thread that cannot be ended ends the agent", () => {
 });
 
 test.each([
-  ["waits behind a late timer", 0, 5_000],
-  ["comes after 8 s, as under Deno", 8_000, 8_000],
+  ["is queued after an overdue timer", 0, 5_000],
+  ["arrives after 8 s, as under Deno", 8_000, 8_000],
 ])("a stalled thread is replaced if its exit event %s", (_, exitDelayMs, passedMs) => {
   const { clock, unable, spawned, thread } = start(1);
   thread(0).exitDelayMs = exitDelayMs;

@@ -227,7 +227,7 @@ test("a failed redirect fails a canary, but the weaker guard of an old kernel do
 test.each<[string, number, string | undefined, string]>([
   ["ran briefly", PROVEN_AFTER_MS - 1, undefined, "1.0"],
   ["was never healthy", 3 * PROVEN_AFTER_MS, "the redirect failed", "1.0"],
-  ["proved itself", PROVEN_AFTER_MS, undefined, "2.0"],
+  ["ran healthy for long enough", PROVEN_AFTER_MS, undefined, "2.0"],
 ])("the rollback target of 3.0, after a 2.0 that %s", async (_, ms, problem, previous) => {
   const host = new Host();
   host.problem = problem;

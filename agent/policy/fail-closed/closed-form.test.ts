@@ -33,84 +33,84 @@ describe("a DENY rule drops its unknown parts, and so matches more", () => {
   const from = (...sources: unknown[]) => ({ from: sources.map((source) => ({ source })) });
   const cases: [name: string, rule: unknown, closed: unknown, unknown: string][] = [
     [
-      "an unknown clause beside a known one",
+      "an unknown source field is dropped and the known one is kept",
       from({ ...A, futurePrincipals: ["*"] }),
       from(A),
       "spec.rules[0].from[0].source.futurePrincipals",
     ],
     [
-      "an unknown clause alone: it may be anybody",
+      "a source with only an unknown field matches any client",
       { ...from({ futurePrincipals: ["*"] }), to: [{ operation: { methods: ["GET"] } }] },
       { to: [{ operation: { methods: ["GET"] } }] },
       "spec.rules[0].from[0].source.futurePrincipals",
     ],
     [
-      "one of several sources: it may be anybody, whoever the others are",
+      "one unknown source among several makes the rule match any client",
       from(A, { moods: ["good"] }),
       {},
       "spec.rules[0].from[1].source.moods",
     ],
     [
-      "an unknown exception: there is none",
+      "an unknown negated field is dropped",
       from({ ...A, notFuturePrincipals: ["*"] }),
       from(A),
       "spec.rules[0].from[0].source.notFuturePrincipals",
     ],
     [
-      "an exception in a form that is unknown",
+      "a negated field with an unknown value format is dropped",
       { to: [{ operation: { methods: ["GET"], notPaths: ["/ok", "/public/{id}"] } }] },
       { to: [{ operation: { methods: ["GET"] } }] },
       "spec.rules[0].to[0].operation.notPaths",
     ],
     [
-      "one of several values in a form that is unknown: without it alone, the rule would match less",
+      "one unknown value drops the whole field, because dropping only the value would match less",
       { to: [{ operation: { paths: ["/a", "/{id=*}/b"] } }] },
       {},
       "spec.rules[0].to[0].operation.paths",
     ],
     [
-      "a range of ports, which is no port",
+      "a port range is not a valid port",
       { to: [{ operation: { ports: ["8000-9000"] } }] },
       {},
       "spec.rules[0].to[0].operation.ports",
     ],
     [
-      "addresses that are no block",
+      "an ipBlocks entry that is not a CIDR block",
       from({ ipBlocks: ["10.0.0.0/8", "country:xx"] }),
       {},
       "spec.rules[0].from[0].source.ipBlocks",
     ],
     [
-      "a text where a list belongs",
+      "a string instead of a list",
       from({ principals: "lab/ns/default/sa/a" }),
       {},
       "spec.rules[0].from[0].source.principals",
     ],
     [
-      "an unknown key of a condition, which is no header",
+      "an unknown condition key is not treated as a header",
       { ...from(A), when: [{ key: "request.future[group]", values: ["admin"] }] },
       from(A),
       "spec.rules[0].when[0].key",
     ],
     [
-      "a condition in a form that its key has not",
+      "a condition value that is invalid for its key",
       { when: [{ key: "source.ip", notValues: ["country:xx"] }] },
       {},
       "spec.rules[0].when[0]",
     ],
     [
-      "an unknown field of a condition takes the condition with it",
+      "an unknown field in a condition drops the whole condition",
       { when: [{ key: "source.ip", values: ["10.0.0.1"], via: "proxy" }] },
       {},
       "spec.rules[0].when[0].via",
     ],
     [
-      "an unknown part of a rule",
+      "an unknown field of a rule",
       { ...from(A), during: ["night"] },
       from(A),
       "spec.rules[0].during",
     ],
-    ["a rule that is none", "everybody", {}, "spec.rules[0]"],
+    ["a rule that is not an object", "everybody", {}, "spec.rules[0]"],
   ];
   for (const [name, rule, closed, unknown] of cases)
     test(name, () => {

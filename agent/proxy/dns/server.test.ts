@@ -157,20 +157,24 @@ describe("a mesh name with a search domain appended", () => {
   };
 
   test.each([
-    ["is the mesh's where the zone has no such name", conforming({}), "240.240.0.7"],
-    ["is the mesh's where a wildcard answers", conforming({ "*": "10.0.0.1" }), "240.240.0.7"],
+    ["resolves to the mesh if the zone has no such name", conforming({}), "240.240.0.7"],
     [
-      "is the zone's where it has that name",
+      "resolves to the mesh if only a wildcard record matches",
+      conforming({ "*": "10.0.0.1" }),
+      "240.240.0.7",
+    ],
+    [
+      "resolves to the zone's record if the name exists there",
       conforming({ "*": "10.0.0.1", [NAME]: "10.0.0.9" }),
       "10.0.0.9",
     ],
     [
-      "also where that has the wildcard's address",
+      "resolves to the zone's record even if it has the wildcard's address",
       conforming({ "*": "10.0.0.1", [NAME]: "10.0.0.1" }),
       "10.0.0.1",
     ],
     [
-      "and where the resolver answers for the whole zone, whatever is in it",
+      "resolves to the zone's record if the resolver answers for every name in the zone",
       (name: string) => (name === NAME ? "10.0.0.9" : "10.0.0.1"),
       "10.0.0.9",
     ],

@@ -91,7 +91,7 @@ describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
 });
 
 describe("if the decision needs the body", () => {
-  const early = ["an answer before the request is whole", "a conversation in both directions"];
+  const early = ["a response before the request is complete", "bidirectional streaming"];
   const scenarios = Object.entries(SCENARIOS).filter(([name]) => !early.includes(name));
   test.each(scenarios)("%s", (_, { clientSteps: says, makeApp, ends, prepare }) => {
     if (prepare !== undefined) return;

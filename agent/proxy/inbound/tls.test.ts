@@ -20,10 +20,15 @@ const MUTUAL: TlsSettings = {
 describe("a connection ends if its port's TLS requirements change", () => {
   for (const protocol of ["http", "tcp"] as const)
     for (const [name, before, after, isServed] of [
-      ["the same", SIMPLE, { ...SIMPLE, credentials: [{ name: "renewed" }] }, true],
-      ["callers must show a certificate", SIMPLE, MUTUAL, false],
-      ["callers must speak TLS", undefined, SIMPLE, false],
-      ["the app ends TLS itself", SIMPLE, undefined, false],
+      [
+        "it stays open if only the certificate changes",
+        SIMPLE,
+        { ...SIMPLE, credentials: [{ name: "renewed" }] },
+        true,
+      ],
+      ["client certificates become required", SIMPLE, MUTUAL, false],
+      ["TLS becomes required", undefined, SIMPLE, false],
+      ["TLS termination moves to the app", SIMPLE, undefined, false],
     ] as const)
       test(`${protocol}: ${name}`, () => {
         const mesh = new MeshFixture();

@@ -23,13 +23,13 @@ const STRIDE = isFull ? 1 : 3;
 /** Scenarios for opaque connections, which exchange-scenarios.ts does not cover. */
 const LARGE = "x".repeat(150_000);
 const OPAQUE: Readonly<Record<string, Scenario>> = {
-  "bytes there and back": {
+  "an echo in both directions": {
     clientSteps: ["ping", "ping"],
     makeApp: () => (app) => app.take().replaceAll("ping", "pong"),
     ends: "pongpong",
     isTunnel: true,
   },
-  "half-close, and an answer behind it": {
+  "a response after a half-close": {
     clientSteps: ["all of it", (hop) => void hop.client.end(), (hop) => void hop.pass()],
     makeApp: () => (app) => {
       app.onEnd = () => {
@@ -41,7 +41,7 @@ const OPAQUE: Readonly<Record<string, Scenario>> = {
     ends: "got all of it",
     isTunnel: true,
   },
-  "more than every buffer, both ways": {
+  "more data than all buffers hold, in both directions": {
     clientSteps: [LARGE],
     makeApp: () => (app) => app.take(),
     ends: LARGE,

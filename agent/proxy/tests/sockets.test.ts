@@ -57,8 +57,8 @@ async function until(claim: () => boolean, describeState: () => string): Promise
 }
 
 describe.each([
-  ["epoll alone", false],
-  ["io_uring, where the kernel has it", true],
+  ["epoll only", false],
+  ["io_uring, if the kernel supports it", true],
 ] as const)("%s", (_name, usesUring) => {
   const loop = new Loop({ usesUring });
   const random = new SeededRandom(SEED);

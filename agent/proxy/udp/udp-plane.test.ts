@@ -226,8 +226,8 @@ describe("between hosts", () => {
   });
 
   for (const [who, identity] of [
-    ["caller's", CLIENT_ID],
-    ["called one's", SERVER_ID],
+    ["client's", CLIENT_ID],
+    ["server's", SERVER_ID],
   ] as const)
     test(`keys change with the ${who} certificate, without losing a datagram`, () => {
       const mesh = new UdpMesh();

@@ -201,7 +201,7 @@ describe("an impossible plan is rejected with a reason", () => {
       "default/twin and default/reviews",
     ],
     [
-      "a listener port of two workloads",
+      "two workloads with one listener port",
       {
         workloads: [
           ...INPUT.workloads,
@@ -217,11 +217,15 @@ describe("an impossible plan is rejected with a reason", () => {
     ],
     ["an app on an agent port", workload({ appPorts: [15_008] }), "agent's own ports"],
     ["an app on the SSH session's port", workload({ appPorts: [22] }), "SSH session"],
-    ["a slice that is none", workload({ owner: { is: "slice", slice: "../x" } }), "not a slice"],
+    ["an invalid slice name", workload({ owner: { is: "slice", slice: "../x" } }), "not a slice"],
     ["text in a name that would end a comment", workload({ name: 'x" -j ACCEPT' }), "name"],
-    ["an endpoint that is no address", { endpoints: [["10.0.0.1 }", 80]] }, "not a valid endpoint"],
     [
-      "a range that is none",
+      "an endpoint with an invalid address",
+      { endpoints: [["10.0.0.1 }", 80]] },
+      "not a valid endpoint",
+    ],
+    [
+      "an invalid CIDR block",
       { ...ALL, exclusions: { uids: [], cidrs: ["10.0.0.0/33"], ports: [] } },
       "not an address range",
     ],

@@ -289,12 +289,12 @@ describe("watching", () => {
 
   test.each<[string, () => Watcher]>([
     ["without a cookie", () => watch({ cookie: "" })],
-    ["with another's cookie", () => watch({ cookie: "__Host-ironmesh-session=guess" })],
+    ["with an unknown session cookie", () => watch({ cookie: "__Host-ironmesh-session=guess" })],
     ["from another origin", () => watch({ origin: "https://evil.example" })],
-    ["from no page", () => watch({ origin: "" })],
-    ["without the page's own word", () => watch({ csrf: "" })],
-    ["with the word of another session", () => watch({ csrf: "x".repeat(43) })],
-    ["for a window that is none", () => watch({ window: "5" })],
+    ["with an empty Origin", () => watch({ origin: "" })],
+    ["without a CSRF token", () => watch({ csrf: "" })],
+    ["with a wrong CSRF token", () => watch({ csrf: "x".repeat(43) })],
+    ["for an invalid time window", () => watch({ window: "5" })],
   ])("is denied %s", async (_what, open) => {
     const watcher = open();
     await watcher.ended;

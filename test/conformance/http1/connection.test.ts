@@ -49,8 +49,11 @@ describe("RFC 9112 9.3: persistence", () => {
   });
 
   test.each([
-    ["9.6 says close", "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok"],
-    ["9.3 speaks HTTP/1.0", "HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok"],
+    [
+      "sends Connection: close (9.6)",
+      "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok",
+    ],
+    ["responds with HTTP/1.0 (9.3)", "HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok"],
   ])(
     "an upstream connection is not reused if the app %s, but the client's connection persists",
     (_rule, response) => {

@@ -132,8 +132,8 @@ describe("deadlines", () => {
   });
 
   test.each([
-    ["of a given length", LENGTH, "x"],
-    ["in chunks", CHUNKED, "3\r\nab"],
+    ["with Content-Length", LENGTH, "x"],
+    ["with chunked encoding", CHUNKED, "3\r\nab"],
   ])(
     "a stalled body %s gives 408 after bodyTimeoutMs, and the upstream connection is reset",
     (_kind, head, start) => {

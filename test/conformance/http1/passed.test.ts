@@ -202,16 +202,19 @@ describe("RFC 9112 6: bodies", () => {
   });
 
   test.each([
-    ["a length", OK],
+    ["Content-Length", OK],
     ["chunks", "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"],
     [
-      "a coding named in capitals",
+      "a capitalized Chunked coding",
       "HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
     ],
     ["nothing (204)", "HTTP/1.1 204 No Content\r\n\r\n"],
-    ["nothing (304 with a length)", "HTTP/1.1 304 Not Modified\r\ncontent-length: 43\r\n\r\n"],
     [
-      "nothing (304 with a coding)",
+      "its status (304 with Content-Length)",
+      "HTTP/1.1 304 Not Modified\r\ncontent-length: 43\r\n\r\n",
+    ],
+    [
+      "its status (304 with Transfer-Encoding)",
       "HTTP/1.1 304 Not Modified\r\ntransfer-encoding: chunked\r\n\r\n",
     ],
   ])(
@@ -222,9 +225,9 @@ describe("RFC 9112 6: bodies", () => {
   );
 
   test.each([
-    ["a length", "content-length: 43\r\n"],
-    ["a coding", "transfer-encoding: chunked\r\n"],
-    ["neither", ""],
+    ["Content-Length", "content-length: 43\r\n"],
+    ["Transfer-Encoding", "transfer-encoding: chunked\r\n"],
+    ["no framing header", ""],
   ])("6.3 a response to HEAD ends after its head, with %s", (_kind, field) => {
     const response = `HTTP/1.1 200 OK\r\n${field}x: 1\r\n\r\n`;
     const request = "HEAD / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -255,7 +258,7 @@ describe("RFC 9112 6: bodies", () => {
 
 describe("RFC 9112 7: chunks", () => {
   test.each([
-    ["sizes in either case", "a\r\n0123456789\r\nA\r\n0123456789\r\n0\r\n\r\n"],
+    ["upper-case and lower-case hex sizes", "a\r\n0123456789\r\nA\r\n0123456789\r\n0\r\n\r\n"],
     ["leading zeros", "0002\r\nok\r\n000\r\n\r\n"],
     ["data that looks like framing", "9\r\n0\r\n\r\nGET \r\n0\r\n\r\n"],
     ["extensions", '2;a;b=c;d="e\\"; f"\r\nok\r\n0;x\r\n\r\n'],
@@ -264,7 +267,7 @@ describe("RFC 9112 7: chunks", () => {
       `${`1;sig=${"f".repeat(64)}\r\na\r\n`.repeat(200)}0\r\n\r\n`,
     ],
     [
-      "signatures without end, with content to match",
+      "many signatures and proportionally large chunks",
       `${`100;sig=${"f".repeat(64)}\r\n${"a".repeat(256)}\r\n`.repeat(300)}0\r\n\r\n`,
     ],
     ["trailers", "2\r\nok\r\n0\r\nX-Sum: 1\r\nx-sum:\t2 \r\n\r\n"],

@@ -86,10 +86,13 @@ describe("RFC 9112 6.3 and 9.2: unsolicited responses", () => {
   const POISON = "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\npwn";
 
   test.each([
-    ["a length", OK],
+    ["Content-Length", OK],
     ["chunks", "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"],
     ["nothing (204)", "HTTP/1.1 204 No Content\r\n\r\n"],
-    ["nothing (304 with a length)", "HTTP/1.1 304 Not Modified\r\ncontent-length: 43\r\n\r\n"],
+    [
+      "its status (304 with Content-Length)",
+      "HTTP/1.1 304 Not Modified\r\ncontent-length: 43\r\n\r\n",
+    ],
   ])("6.3 bytes after a response delimited by %s are discarded", (_kind, response) => {
     for (const way of WAYS) {
       for (const travel of TRAVELS) {

@@ -37,8 +37,8 @@ const ack = frameOf(FRAME.settings, FLAG.ack, 0);
 describe("RFC 9113 3.4: the preface", () => {
   test.each([
     ["a preface and no SETTINGS", [PREFACE, ping]],
-    ["a preface and an acknowledgement", [PREFACE, ack]],
-    ["a preface that ends wrong", [PREFACE.slice(0, 20), new Uint8Array(4), settings]],
+    ["a SETTINGS ACK instead of SETTINGS", [PREFACE, ack]],
+    ["a preface with wrong final bytes", [PREFACE.slice(0, 20), new Uint8Array(4), settings]],
   ])("an invalid client preface closes the connection: %s", (what, pieces) => {
     for (const options of EACH) {
       const client = new Http2End("client", true);

@@ -15,17 +15,29 @@ const bytes = (...values: number[]): Uint8Array => Uint8Array.from(values);
 const NEVER = 101;
 
 export const FRAMES: readonly ConnectionError[] = [
-  ["4.2 DATA longer than we take", SIZE, (e) => e.frame(FRAME.data, 0, 1, zeros(16_385))],
-  ["4.2 HEADERS longer than we take", SIZE, (e) => e.frame(FRAME.headers, 4, 3, zeros(16_385))],
-  ["4.2 SETTINGS longer than we take", SIZE, (e) => e.frame(FRAME.settings, 0, 0, zeros(16_386))],
-  ["4.2 an unknown kind longer than we take", SIZE, (e) => e.frame(77, 0, 1, zeros(20_000))],
+  ["4.2 DATA above the maximum frame size", SIZE, (e) => e.frame(FRAME.data, 0, 1, zeros(16_385))],
+  [
+    "4.2 HEADERS above the maximum frame size",
+    SIZE,
+    (e) => e.frame(FRAME.headers, 4, 3, zeros(16_385)),
+  ],
+  [
+    "4.2 SETTINGS above the maximum frame size",
+    SIZE,
+    (e) => e.frame(FRAME.settings, 0, 0, zeros(16_386)),
+  ],
+  [
+    "4.2 an unknown frame type above the maximum frame size",
+    SIZE,
+    (e) => e.frame(77, 0, 1, zeros(20_000)),
+  ],
   [
     "4.2 HEADERS too short for its priority",
     SIZE,
     (e) => e.frame(FRAME.headers, 0x24, 1, zeros(4)),
   ],
-  ["4.2 HEADERS too short for its padding's length", SIZE, (e) => e.frame(FRAME.headers, 12, 1)],
-  ["4.2 DATA too short for its padding's length", SIZE, (e) => e.frame(FRAME.data, FLAG.padded, 1)],
+  ["4.2 HEADERS too short for its Pad Length field", SIZE, (e) => e.frame(FRAME.headers, 12, 1)],
+  ["4.2 DATA too short for its Pad Length field", SIZE, (e) => e.frame(FRAME.data, FLAG.padded, 1)],
   [
     "4.3 a header block that cannot be decoded",
     CODE.compressionError,
@@ -48,7 +60,7 @@ export const FRAMES: readonly ConnectionError[] = [
     },
   ],
   [
-    "5.5 an unknown kind within a header block",
+    "5.5 an unknown frame type within a header block",
     PROTOCOL,
     (e) => {
       e.frame(FRAME.headers, 0, 1, block);
@@ -56,7 +68,7 @@ export const FRAMES: readonly ConnectionError[] = [
     },
   ],
   [
-    "6.2 HEADERS of another stream within a header block",
+    "6.2 HEADERS on another stream within a header block",
     PROTOCOL,
     (e) => {
       e.frame(FRAME.headers, 0, 1, block);
@@ -64,7 +76,7 @@ export const FRAMES: readonly ConnectionError[] = [
     },
   ],
   [
-    "6.2 HEADERS of the same stream within a header block",
+    "6.2 HEADERS on the same stream within a header block",
     PROTOCOL,
     (e) => {
       e.frame(FRAME.headers, 0, 1, block);
@@ -72,7 +84,7 @@ export const FRAMES: readonly ConnectionError[] = [
     },
   ],
   [
-    "6.10 CONTINUATION of another stream",
+    "6.10 CONTINUATION on another stream",
     PROTOCOL,
     (e) => {
       e.frame(FRAME.headers, 0, 1, block);
@@ -80,7 +92,7 @@ export const FRAMES: readonly ConnectionError[] = [
     },
   ],
   [
-    "6.10 CONTINUATION of stream 0",
+    "6.10 CONTINUATION on stream 0",
     PROTOCOL,
     (e) => {
       e.frame(FRAME.headers, 0, 1, block);
@@ -93,7 +105,7 @@ export const FRAMES: readonly ConnectionError[] = [
     (e) => e.frame(FRAME.continuation, FLAG.endHeaders, 1, block),
   ],
   [
-    "6.10 CONTINUATION behind a block that is whole",
+    "6.10 CONTINUATION after a complete header block",
     PROTOCOL,
     (e) => {
       e.frame(FRAME.headers, FLAG.endHeaders | FLAG.endStream, 1);
@@ -101,7 +113,7 @@ export const FRAMES: readonly ConnectionError[] = [
     },
   ],
   [
-    "6.10 CONTINUATION behind DATA",
+    "6.10 CONTINUATION after DATA",
     PROTOCOL,
     (e) => {
       e.frame(FRAME.data, FLAG.endStream, 1);
@@ -115,17 +127,17 @@ export const STREAMS: readonly ConnectionError[] = [
   ["5.1 idle: RST_STREAM", PROTOCOL, (e) => e.word(FRAME.rstStream, NEVER, CODE.cancel)],
   ["5.1 idle: WINDOW_UPDATE", PROTOCOL, (e) => e.word(FRAME.windowUpdate, NEVER, 1)],
   ["5.1 idle: CONTINUATION", PROTOCOL, (e) => e.frame(FRAME.continuation, 4, NEVER, block)],
-  ["5.1 idle, of the server's: DATA", PROTOCOL, (e) => e.frame(FRAME.data, 0, 2, zeros(3))],
-  ["5.1 idle, of the server's: RST_STREAM", PROTOCOL, (e) => e.word(FRAME.rstStream, 2, 0)],
-  ["5.1 idle, of the server's: WINDOW_UPDATE", PROTOCOL, (e) => e.word(FRAME.windowUpdate, 2, 1)],
-  ["5.1.1 HEADERS of the server's streams", PROTOCOL, (e) => e.headers(2, GET_FIELDS)],
-  ["6.1 DATA of stream 0", PROTOCOL, (e) => e.frame(FRAME.data, 0, 0, zeros(3))],
+  ["5.1 idle, even stream id: DATA", PROTOCOL, (e) => e.frame(FRAME.data, 0, 2, zeros(3))],
+  ["5.1 idle, even stream id: RST_STREAM", PROTOCOL, (e) => e.word(FRAME.rstStream, 2, 0)],
+  ["5.1 idle, even stream id: WINDOW_UPDATE", PROTOCOL, (e) => e.word(FRAME.windowUpdate, 2, 1)],
+  ["5.1.1 HEADERS on an even stream id", PROTOCOL, (e) => e.headers(2, GET_FIELDS)],
+  ["6.1 DATA on stream 0", PROTOCOL, (e) => e.frame(FRAME.data, 0, 0, zeros(3))],
   ["6.1 padding as long as its frame", PROTOCOL, (e) => e.frame(FRAME.data, 8, 1, bytes(3, 0, 0))],
   ["6.1 padding longer than its frame", PROTOCOL, (e) => e.frame(FRAME.data, 8, 1, bytes(255, 0))],
-  ["6.2 HEADERS of stream 0", PROTOCOL, (e) => e.headers(0, GET_FIELDS)],
+  ["6.2 HEADERS on stream 0", PROTOCOL, (e) => e.headers(0, GET_FIELDS)],
   ["6.2 padding as long as its frame", PROTOCOL, (e) => e.frame(FRAME.headers, 12, 1, bytes(2, 0))],
   [
-    "6.2 padding that reaches into the priority",
+    "6.2 padding that overlaps the priority fields",
     PROTOCOL,
     (e) =>
       e.frame(
@@ -135,8 +147,8 @@ export const STREAMS: readonly ConnectionError[] = [
         bytes(3, 0, 0, 0, 0, 0, 0, 0),
       ),
   ],
-  ["6.3 PRIORITY of stream 0", PROTOCOL, (e) => e.frame(FRAME.priority, 0, 0, zeros(5))],
-  ["6.4 RST_STREAM of stream 0", PROTOCOL, (e) => e.word(FRAME.rstStream, 0, CODE.cancel)],
+  ["6.3 PRIORITY on stream 0", PROTOCOL, (e) => e.frame(FRAME.priority, 0, 0, zeros(5))],
+  ["6.4 RST_STREAM on stream 0", PROTOCOL, (e) => e.word(FRAME.rstStream, 0, CODE.cancel)],
   ["6.4 RST_STREAM of 3 octets", SIZE, (e) => e.frame(FRAME.rstStream, 0, 1, zeros(3))],
   ["6.4 RST_STREAM of 5 octets", SIZE, (e) => e.frame(FRAME.rstStream, 0, 1, zeros(5))],
 ];
@@ -144,8 +156,8 @@ export const STREAMS: readonly ConnectionError[] = [
 const setting = (name: number, value: number) => (e: Http2End) => e.setting(name, value);
 
 export const CONTROL: readonly ConnectionError[] = [
-  ["6.5 SETTINGS of a stream", PROTOCOL, (e) => e.frame(FRAME.settings, 0, 1)],
-  ["6.5 an acknowledgement with content", SIZE, (e) => e.frame(FRAME.settings, 1, 0, zeros(6))],
+  ["6.5 SETTINGS on a stream", PROTOCOL, (e) => e.frame(FRAME.settings, 0, 1)],
+  ["6.5 a SETTINGS ACK with a payload", SIZE, (e) => e.frame(FRAME.settings, 1, 0, zeros(6))],
   ["6.5 SETTINGS of 5 octets", SIZE, (e) => e.frame(FRAME.settings, 0, 0, zeros(5))],
   ["6.5 SETTINGS of 7 octets", SIZE, (e) => e.frame(FRAME.settings, 0, 0, zeros(7))],
   ["6.5.2 ENABLE_PUSH of 2", PROTOCOL, setting(SETTING.enablePush, 2)],
@@ -154,26 +166,30 @@ export const CONTROL: readonly ConnectionError[] = [
   ["6.5.2 MAX_FRAME_SIZE of 16383", PROTOCOL, setting(SETTING.maxFrameSize, 16_383)],
   ["6.5.2 MAX_FRAME_SIZE of 2^24", PROTOCOL, setting(SETTING.maxFrameSize, 2 ** 24)],
   [
-    "6.6 PUSH_PROMISE, which the server may not hear and the client did not allow",
+    "6.6 PUSH_PROMISE to a server, or to a client that disabled push",
     PROTOCOL,
     (e) => e.frame(FRAME.pushPromise, FLAG.endHeaders, 1, bytes(0, 0, 0, 2, 0x82)),
   ],
-  ["6.7 PING of a stream", PROTOCOL, (e) => e.frame(FRAME.ping, 0, 1, zeros(8))],
+  ["6.7 PING on a stream", PROTOCOL, (e) => e.frame(FRAME.ping, 0, 1, zeros(8))],
   ["6.7 PING of 7 octets", SIZE, (e) => e.frame(FRAME.ping, 0, 0, zeros(7))],
   ["6.7 PING of 9 octets", SIZE, (e) => e.frame(FRAME.ping, 0, 0, zeros(9))],
-  ["6.7 an answer to PING of 4 octets", SIZE, (e) => e.frame(FRAME.ping, 1, 0, zeros(4))],
-  ["6.8 GOAWAY of a stream", PROTOCOL, (e) => e.frame(FRAME.goaway, 0, 1, zeros(8))],
+  ["6.7 a PING ACK of 4 octets", SIZE, (e) => e.frame(FRAME.ping, 1, 0, zeros(4))],
+  ["6.8 GOAWAY on a stream", PROTOCOL, (e) => e.frame(FRAME.goaway, 0, 1, zeros(8))],
   ["6.8 GOAWAY of 7 octets", SIZE, (e) => e.frame(FRAME.goaway, 0, 0, zeros(7))],
-  ["6.9 WINDOW_UPDATE of the connection by 0", PROTOCOL, (e) => e.word(FRAME.windowUpdate, 0, 0)],
+  [
+    "6.9 WINDOW_UPDATE on the connection with an increment of 0",
+    PROTOCOL,
+    (e) => e.word(FRAME.windowUpdate, 0, 0),
+  ],
   ["6.9 WINDOW_UPDATE of 3 octets", SIZE, (e) => e.frame(FRAME.windowUpdate, 0, 1, zeros(3))],
   ["6.9 WINDOW_UPDATE of 5 octets", SIZE, (e) => e.frame(FRAME.windowUpdate, 0, 0, zeros(5))],
   [
-    "6.9.1 a window of the connection beyond 2^31-1",
+    "6.9.1 a connection window above 2^31-1",
     FLOW,
     (e) => e.word(FRAME.windowUpdate, 0, 2 ** 31 - 1),
   ],
   [
-    "6.9.2 settings that take a stream's window beyond 2^31-1",
+    "6.9.2 SETTINGS that raise a stream's window above 2^31-1",
     FLOW,
     (e) => {
       e.word(FRAME.windowUpdate, 1, 2 ** 31 - 1 - 65_535);

@@ -95,8 +95,8 @@ describe("RFC 8441 3: SETTINGS_ENABLE_CONNECT_PROTOCOL", () => {
   });
 
   const WRONG: readonly (readonly [string, readonly number[]])[] = [
-    ["another value than 0 or 1", [2]],
-    ["0 after 1: what was offered is not taken back", [1, 0]],
+    ["a value other than 0 or 1", [2]],
+    ["0 after 1", [1, 0]],
   ];
   test.each(WRONG)("PROTOCOL_ERROR if a client sets %s", (_rule, values) => {
     const hop = new ServerHop();
@@ -139,16 +139,16 @@ describe("RFC 8441 3: SETTINGS_ENABLE_CONNECT_PROTOCOL", () => {
 
 describe("RFC 8441 4: the extended CONNECT method", () => {
   test.each([
-    ["`:protocol` with another method than CONNECT", [[":protocol", "websocket"], ...GET_FIELDS]],
+    ["`:protocol` with a method other than CONNECT", [[":protocol", "websocket"], ...GET_FIELDS]],
     ["without :scheme", without(":scheme")],
     ["without :path", without(":path")],
     ["`:protocol` twice", [[":protocol", "websocket"], ...WEBSOCKET]],
     ["an empty protocol", connectFields("")],
-    ["what is no name of a protocol", connectFields("web socket")],
-    ["`:protocol` behind a field", [...without(":protocol"), [":protocol", "websocket"]]],
-    ["a length", [...WEBSOCKET, ["content-length", "5"]]],
-    ["8.2.2 of RFC 9113 holds: no Upgrade", [...WEBSOCKET, ["upgrade", "websocket"]]],
-    ["nor Connection", [...WEBSOCKET, ["connection", "upgrade"]]],
+    ["a protocol that is not a token", connectFields("web socket")],
+    ["`:protocol` after a regular field", [...without(":protocol"), [":protocol", "websocket"]]],
+    ["a content-length", [...WEBSOCKET, ["content-length", "5"]]],
+    ["an Upgrade header (RFC 9113 8.2.2)", [...WEBSOCKET, ["upgrade", "websocket"]]],
+    ["a Connection header (RFC 9113 8.2.2)", [...WEBSOCKET, ["connection", "upgrade"]]],
   ] as readonly (readonly [string, Fields])[])("malformed: %s", (_rule, fields) => {
     for (const options of EACH) {
       const hop = new ServerHop(options);
@@ -237,9 +237,12 @@ describe("RFC 8441 5: WebSocket from an HTTP/2 client", () => {
 
   test.each([
     ["no Sec-WebSocket-Accept", () => switching("").replace(/Sec-WebSocket-Accept: \r\n/, "")],
-    ["that of another key", () => switching(acceptOf("dGhlIHNhbXBsZSBub25jZQ=="))],
     [
-      "two",
+      "a Sec-WebSocket-Accept for another key",
+      () => switching(acceptOf("dGhlIHNhbXBsZSBub25jZQ==")),
+    ],
+    [
+      "two Sec-WebSocket-Accept headers",
       (key: string) =>
         `${switching(acceptOf(key))}`.replace(
           "Sec-WebSocket-P",
@@ -248,7 +251,7 @@ describe("RFC 8441 5: WebSocket from an HTTP/2 client", () => {
     ],
     ["another protocol", (key: string) => switching(acceptOf(key)).replace("websocket\r", "x\r")],
     [
-      "a 200, which to the client would be a tunnel",
+      "a 200, which the client would treat as an open tunnel",
       () => "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok",
     ],
     ["a 204", () => "HTTP/1.1 204 X\r\n\r\n"],
@@ -495,7 +498,7 @@ describe("RFC 8441 5: WebSocket to an HTTP/2 app", () => {
 
   test.each([
     ["no key", GET_WEBSOCKET.replace(/sec-websocket-key: .*\r\n/, "")],
-    ["a key of another length", GET_WEBSOCKET.replace("dGhl", "")],
+    ["a key of the wrong length", GET_WEBSOCKET.replace("dGhl", "")],
     [
       "two keys",
       GET_WEBSOCKET.replace("\r\n\r\n", "\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"),

@@ -38,15 +38,18 @@ describe("a client's flood ends with ENHANCE_YOUR_CALM", () => {
     }));
 
   test.each([
-    ["a window by 0", (end: Http2End, id: number) => end.word(FRAME.windowUpdate, id, 0)],
     [
-      "a window that overflows",
+      "WINDOW_UPDATE with an increment of 0",
+      (end: Http2End, id: number) => end.word(FRAME.windowUpdate, id, 0),
+    ],
+    [
+      "WINDOW_UPDATE that overflows the window",
       (end: Http2End, id: number) => end.word(FRAME.windowUpdate, id, 0x7fff_ffff),
     ],
-    ["DATA behind the end", (end: Http2End, id: number) => end.data(id, "x")],
-    ["HEADERS behind the end", (end: Http2End, id: number) => end.headers(id, GET_FIELDS)],
+    ["DATA after END_STREAM", (end: Http2End, id: number) => end.data(id, "x")],
+    ["HEADERS after END_STREAM", (end: Http2End, id: number) => end.headers(id, GET_FIELDS)],
     [
-      "PRIORITY of another length",
+      "PRIORITY with an invalid length",
       (end: Http2End, id: number) => end.frame(FRAME.priority, 0, id, new Uint8Array(4)),
     ],
   ])("MadeYouReset (CVE-2025-8671): %s", (_how, send) =>

@@ -38,11 +38,11 @@ describe("requests", () => {
   });
 
   test.each([
-    ["8.3.1 another scheme than http and https", ":scheme", "ftp"],
+    ["8.3.1 a scheme other than http and https", ":scheme", "ftp"],
     ["8.3.1 userinfo in the authority", ":authority", "user:secret@server"],
-    ["8.3.1 * for another method than OPTIONS", ":path", "*"],
+    ["8.3.1 * with a method other than OPTIONS", ":path", "*"],
     ["8.3.1 an encoded NUL in the path", ":path", "/%00"],
-    ["8.3.1 an octet beyond ASCII in the path", ":path", "/\xe4"],
+    ["8.3.1 a non-ASCII octet in the path", ":path", "/\xe4"],
   ])(
     "a well-formed but unacceptable request gets 400, as in HTTP/1.1: %s",
     (_rule, name, value) => {
@@ -98,8 +98,8 @@ describe("responses", () => {
   });
 
   test.each([
-    ["longer than its length", "abcd", false],
-    ["shorter than its length", "ab", true],
+    ["longer than its content-length", "abcd", false],
+    ["shorter than its content-length", "ab", true],
   ])("8.1.1 content %s", (_rule, content, isLast) => {
     const hop = new ClientHop().request();
     hop.app().headers(

@@ -15,14 +15,18 @@ const WITH_LENGTH = [...POST_FIELDS, ["content-length", "3"]] as const;
 const OF_OPEN = [
   ["6.3 PRIORITY of 4 octets", CODE.frameSizeError, (e) => e.frame(FRAME.priority, 0, 1, zeros(4))],
   ["6.3 PRIORITY of 6 octets", CODE.frameSizeError, (e) => e.frame(FRAME.priority, 0, 1, zeros(6))],
-  ["6.9 WINDOW_UPDATE by 0", CODE.protocolError, (e) => e.word(FRAME.windowUpdate, 1, 0)],
   [
-    "6.9 WINDOW_UPDATE by 0 but for the reserved bit",
+    "6.9 WINDOW_UPDATE with an increment of 0",
+    CODE.protocolError,
+    (e) => e.word(FRAME.windowUpdate, 1, 0),
+  ],
+  [
+    "6.9 WINDOW_UPDATE with an increment of 0 and the reserved bit set",
     CODE.protocolError,
     (e) => e.word(FRAME.windowUpdate, 1, 0x8000_0000),
   ],
   [
-    "6.9.1 a window beyond 2^31-1",
+    "6.9.1 a stream window above 2^31-1",
     CODE.flowControlError,
     (e) => e.word(FRAME.windowUpdate, 1, 2 ** 31 - 1),
   ],
@@ -115,7 +119,7 @@ describe("stream errors by a client", () => {
   test.each([
     ["longer", (end: Http2End) => end.data(1, "abcd")],
     ["shorter", (end: Http2End) => end.data(1, "ab", true)],
-    ["nothing", (end: Http2End) => end.frame(FRAME.data, FLAG.endStream, 1)],
+    ["empty", (end: Http2End) => end.frame(FRAME.data, FLAG.endStream, 1)],
     [
       "longer, over several frames",
       (end: Http2End) => {
@@ -124,7 +128,7 @@ describe("stream errors by a client", () => {
       },
     ],
     [
-      "shorter, and trailers",
+      "shorter, followed by trailers",
       (end: Http2End) => {
         end.data(1, "a");
         end.headers(1, []);
@@ -152,24 +156,24 @@ describe("stream errors by a client", () => {
 
 describe("legal client behaviour is tolerated", () => {
   const tolerated: readonly (readonly [string, (end: Http2End) => void])[] = [
-    ["4.1 flags without meaning", (e) => e.frame(FRAME.ping, 0xfe, 0, zeros(8))],
+    ["4.1 undefined flags", (e) => e.frame(FRAME.ping, 0xfe, 0, zeros(8))],
     [
       "4.1 the reserved bit",
       (e) => e.end.send(Uint8Array.of(0, 0, 4, 8, 0, 128, 0, 0, 0, 128, 0, 0, 9)),
     ],
     [
-      "5.5 kinds that nobody knows, on any stream",
+      "5.5 unknown frame types, on any stream",
       (e) => each([0, 1, 2, 77], (id) => e.frame(77, 255, id, zeros(9))),
     ],
     [
-      "6.3 PRIORITY of streams that never were, and on itself",
+      "6.3 PRIORITY on idle streams, and a self-dependency",
       (e) => each([1, 2, 77], (id) => e.frame(FRAME.priority, 0, id, zeros(5))),
     ],
-    ["6.5 SETTINGS without any", (e) => e.frame(FRAME.settings, 0, 0)],
-    ["6.5.2 settings that nobody knows", (e) => e.setting(0xfa, 0xffff_ffff)],
-    ["6.5.3 an acknowledgement of nothing", (e) => e.frame(FRAME.settings, FLAG.ack, 0)],
+    ["6.5 an empty SETTINGS frame", (e) => e.frame(FRAME.settings, 0, 0)],
+    ["6.5.2 unknown settings", (e) => e.setting(0xfa, 0xffff_ffff)],
+    ["6.5.3 an unsolicited SETTINGS ACK", (e) => e.frame(FRAME.settings, FLAG.ack, 0)],
     [
-      "6.5.2 the widest values",
+      "6.5.2 settings with extreme values",
       (e) => {
         e.setting(SETTING.initialWindowSize, 2 ** 31 - 1);
         e.setting(SETTING.maxFrameSize, 2 ** 24 - 1);
@@ -178,10 +182,10 @@ describe("legal client behaviour is tolerated", () => {
         e.setting(SETTING.maxHeaderListSize, 0);
       },
     ],
-    ["6.7 an answer to no PING", (e) => e.frame(FRAME.ping, FLAG.ack, 0, zeros(8))],
-    ["6.9 credit, also for a stream that has ended", (e) => e.word(FRAME.windowUpdate, 1, 1_000)],
-    ["6.4 RST_STREAM of a stream that is over", (e) => e.word(FRAME.rstStream, 1, CODE.noError)],
-    ["7 a code that nobody knows", (e) => e.word(FRAME.rstStream, 1, 0xdead_beef)],
+    ["6.7 an unsolicited PING ACK", (e) => e.frame(FRAME.ping, FLAG.ack, 0, zeros(8))],
+    ["6.9 WINDOW_UPDATE on a closed stream", (e) => e.word(FRAME.windowUpdate, 1, 1_000)],
+    ["6.4 RST_STREAM on a closed stream", (e) => e.word(FRAME.rstStream, 1, CODE.noError)],
+    ["7 an unknown error code", (e) => e.word(FRAME.rstStream, 1, 0xdead_beef)],
   ];
   test.each(tolerated)("%s", (_rule, send) => {
     for (const options of EACH) {
@@ -310,13 +314,13 @@ describe("legal app behaviour is tolerated", () => {
   });
 
   test.each([
-    ["4.1 flags without meaning", (e: Http2End) => e.frame(FRAME.ping, 0xfe, 0, zeros(8))],
+    ["4.1 undefined flags", (e: Http2End) => e.frame(FRAME.ping, 0xfe, 0, zeros(8))],
     [
-      "5.5 kinds that nobody knows",
+      "5.5 unknown frame types",
       (e: Http2End) => each([0, 1, 2], (id) => e.frame(77, 255, id, zeros(9))),
     ],
     ["6.3 PRIORITY", (e: Http2End) => e.frame(FRAME.priority, 0, 1, zeros(5))],
-    ["6.5 more settings", (e: Http2End) => e.setting(SETTING.maxFrameSize, 2 ** 24 - 1)],
+    ["6.5 a further SETTINGS frame", (e: Http2End) => e.setting(SETTING.maxFrameSize, 2 ** 24 - 1)],
     ["6.9 credit", (e: Http2End) => e.word(FRAME.windowUpdate, 1, 1_000)],
   ] as const)("%s", (_rule, send) => {
     const hop = new ClientHop({ splits: true }).request();

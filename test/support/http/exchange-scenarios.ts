@@ -51,7 +51,7 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     makeApp: () => respondEach(OK),
     ends: OK + OK + OK,
   },
-  "a head in pieces, both ways": {
+  "fragmented heads in both directions": {
     clientSteps: ["GET / HTTP/1.1\r\nho", "st: a\r\n\r", "\n"],
     makeApp: () => (app) => {
       if (!app.text.endsWith("\r\n\r\n")) return undefined;
@@ -60,7 +60,7 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     },
     ends: OK,
   },
-  "bodies of a given length": {
+  "bodies with Content-Length": {
     clientSteps: [head("content-length: 6\r\n"), "abc", "def"],
     makeApp: () => after("abcdef", OK),
     ends: OK,
@@ -88,7 +88,7 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
           : undefined,
     ends: OK,
   },
-  "an answer before the request is whole": {
+  "a response before the request is complete": {
     clientSteps: [head("content-length: 1000\r\n"), "abc"],
     makeApp: () => (app) =>
       app.text.endsWith("\r\n\r\n")
@@ -96,7 +96,7 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
         : undefined,
     ends: "big",
   },
-  "an answer until the app ends": {
+  "a response delimited by connection close": {
     clientSteps: [GET],
     makeApp: () => (app) => {
       app.send("HTTP/1.1 200 OK\r\n\r\nall there is");
@@ -105,7 +105,7 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     },
     ends: "all there is",
   },
-  "chunks for a client of HTTP/1.0": {
+  "a chunked response to an HTTP/1.0 client": {
     clientSteps: ["GET / HTTP/1.0\r\nhost: a\r\n\r\n"],
     makeApp: () => respondEach(`HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${CHUNKS}`),
     ends: "\r\n\r\nabc",
@@ -119,7 +119,7 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     ends: "pong",
     isTunnel: true,
   },
-  "a second try": {
+  "a retry": {
     clientSteps: [head("content-length: 3\r\n"), "abc"],
     makeApp: () => {
       let attempts = 0;
@@ -133,19 +133,19 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     ends: OK,
     prepare: withRoute({ retry }),
   },
-  "a request that is held back first": {
+  "a request delayed before its body arrives": {
     clientSteps: [head("content-length: 3\r\n"), "abc"],
     makeApp: () => after("abc", OK),
     ends: OK,
     prepare: withRoute({ fault: { delay: { percent: 100, ms: 300 }, abort: undefined } }),
   },
-  "a whole request that is held back first": {
+  "a delayed request without a body": {
     clientSteps: [GET, (hop) => hop.pass()],
     makeApp: () => respondEach(OK),
     ends: OK,
     prepare: withRoute({ fault: { delay: { percent: 100, ms: 300 }, abort: undefined } }),
   },
-  "a conversation in both directions": {
+  "bidirectional streaming": {
     clientSteps: [head("transfer-encoding: chunked\r\n"), "3\r\nabc\r\n", "0\r\n\r\n"],
     makeApp: () => (app) => {
       const text = app.take();
@@ -154,7 +154,7 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     },
     ends: "\r\n\r\n2\r\nok\r\n0\r\n\r\n",
   },
-  "an answer that its client is slow to take": {
+  "a response to a slow client": {
     clientSteps: [
       (hop) => {
         hop.client.stream?.pause();
@@ -169,13 +169,13 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
       respondEach(`HTTP/1.1 200 OK\r\ncontent-length: 70000\r\n\r\n${LARGE.slice(0, 70_000)}`),
     ends: "xxx",
   },
-  "an answer that turns bad": {
+  "a response with an invalid chunk": {
     clientSteps: [GET],
     makeApp: () =>
       respondEach("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\nx"),
     ends: "",
   },
-  "a request that turns bad": {
+  "a request with an invalid chunk": {
     clientSteps: [head("transfer-encoding: chunked\r\n"), "x\r\n"],
     makeApp: () => () => undefined,
     ends: "chunk_size_invalid\n",

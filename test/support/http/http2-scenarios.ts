@@ -70,14 +70,14 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
       ({ client }) => client.headers(3, GET_FIELDS),
     ],
   },
-  "streams beside one another": {
+  "concurrent streams": {
     steps: [
       ({ client }) => {
         for (const id of [1, 3, 5]) client.headers(id, GET_FIELDS);
       },
     ],
   },
-  "content and trailers, both ways": {
+  "bodies and trailers in both directions": {
     ends: "okHEADERS x=1 END",
     steps: [
       ({ client }) => client.headers(1, POST_FIELDS, false),
@@ -88,7 +88,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
       response: "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nx: 1\r\n\r\n",
     },
   },
-  "content as long as a window, both ways": {
+  "window-sized bodies in both directions": {
     ends: `${LONG}${LONG} END`,
     steps: [
       ({ client }) => {
@@ -107,12 +107,12 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
       ({ client }) => client.word(FRAME.rstStream, 1, CODE.cancel),
     ],
   },
-  "an answer that breaks off": {
+  "a response interrupted by a reset": {
     ends: `${LONG}RST ${CODE.internalError}`,
     steps: [({ client }) => client.headers(1, GET_FIELDS), ({ apps }) => apps[0]?.stream?.reset()],
     options: { response: CHUNKED },
   },
-  "an answer before the request is whole": {
+  "a response before the request is complete": {
     ends: "413 content-length=0 END",
     steps: [
       ({ client }) => client.headers(1, POST_FIELDS, false),
@@ -120,7 +120,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
       ({ client }) => client.data(1, "abc", true),
     ],
   },
-  "a client that goes away": {
+  "a client that sends GOAWAY": {
     steps: [
       ({ client }) => client.headers(1, GET_FIELDS),
       ({ client }) => client.frame(FRAME.goaway, 0, 0, new Uint8Array(8)),
@@ -133,7 +133,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
       ({ client }) => client.headers(3, GET_FIELDS),
     ],
   },
-  "an answer that its client is slow to take": {
+  "a response to a slow client": {
     ends: `${LONG} END`,
     steps: [
       ({ client }) => {
@@ -144,7 +144,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
     ],
     options: { response: `${CHUNKED}0\r\n\r\n` },
   },
-  "an answer longer than all that may wait for its client, which gave credit for it": {
+  "a response larger than the send buffer, within the client's window": {
     ends: `${LONG.repeat(4)} END`,
     steps: [
       ({ client }) => {
@@ -159,7 +159,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
       response: `HTTP/1.1 200 OK\r\ncontent-length: ${4 * LONG.length}\r\n\r\n${LONG.repeat(4)}`,
     },
   },
-  "a request that is malformed, beside one that is not": {
+  "a malformed request concurrent with a valid one": {
     ends: `RST ${CODE.protocolError}"],["3","HEADERS :status=200`,
     steps: [
       ({ client }) => {
@@ -168,7 +168,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
       },
     ],
   },
-  "a WebSocket, both of whose ends say that they end": {
+  "a WebSocket that both sides close": {
     ends: "pong END",
     steps: [
       ({ client }) => client.headers(1, WEBSOCKET, false),
@@ -185,7 +185,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
     ],
     options: { response: false },
   },
-  "a WebSocket in which nobody says anything": {
+  "an idle WebSocket": {
     ends: "HEADERS :status=200",
     steps: [
       ({ client }) => client.headers(1, WEBSOCKET, false),
@@ -209,7 +209,7 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
     ends: SERVED,
     steps: [({ client }) => client.send(GET), ({ client }) => client.send(GET)],
   },
-  "clients beside one another": {
+  "concurrent clients": {
     ends: SERVED,
     steps: [
       (hop) => {
@@ -232,7 +232,7 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
       app.headers(id, TRAILERS);
     },
   },
-  "content longer than a window, and interim responses": {
+  "bodies larger than a window, and interim responses": {
     ends: `${LONG.slice(0, 15_000)}\\r\\n0\\r\\n`,
     steps: [
       ({ client }) =>
@@ -245,7 +245,7 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
       app.frame(FRAME.data, FLAG.endStream, id);
     },
   },
-  "a stream that is refused first": {
+  "a retry after REFUSED_STREAM": {
     ends: SERVED,
     steps: [
       ({ client }) => client.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nabc"),
@@ -255,7 +255,7 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
       else served(app, id);
     },
   },
-  "an app that goes away before it begins": {
+  "an app that sends GOAWAY before it processes the request": {
     ends: SERVED,
     steps: [({ client }) => client.send(GET)],
     respond: (app, id, nth) => {
@@ -263,7 +263,7 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
       else served(app, id);
     },
   },
-  "an app that goes away behind its answer": {
+  "an app that sends GOAWAY and completes its response": {
     ends: SERVED,
     steps: [({ client }) => client.send(GET), ({ client }) => client.send(GET)],
     respond: (app, id) => {
@@ -280,22 +280,22 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
     },
     isCut: true,
   },
-  "an answer that is malformed": {
+  "a malformed response": {
     ends: "HTTP/1.1 502 ",
     steps: [({ client }) => client.send(GET)],
     respond: (app, id) => app.headers(id, [[":status", "20"]]),
   },
-  "an app that breaks the connection's rules": {
+  "an app that causes a connection error": {
     ends: "HTTP/1.1 503 ",
     steps: [({ client }) => client.send(GET)],
     respond: (app) => app.frame(FRAME.ping, 0, 1, new Uint8Array(8)),
   },
-  "a client that hangs up": {
+  "a client that resets its connection": {
     ends: "HTTP/1.1 200 ",
     steps: [({ client }) => client.send(GET), ({ client }) => client.stream?.reset()],
     respond: (app, id) => app.headers(id, [[":status", "200"]], false),
   },
-  "a WebSocket, both of whose ends say that they end": {
+  "a WebSocket that both sides close": {
     ends: "pong",
     steps: [
       ({ client }) => client.send(UPGRADE),

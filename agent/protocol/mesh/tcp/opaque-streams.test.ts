@@ -127,7 +127,7 @@ test("bytes in any pieces arrive intact in both directions at slow readers, foll
 
 describe("a forged FIN is a reset and is counted", () => {
   const states: Record<string, (ends: ReturnType<typeof pair>) => void> = {
-    "before anything was said": () => {},
+    "before any data": () => {},
     "between two frames": ({ client, server, settle }) => {
       client.send("question");
       server.send("half of the ans");
@@ -138,13 +138,13 @@ describe("a forged FIN is a reset and is counted", () => {
       server.send("y".repeat(100_000));
       settle(1);
     },
-    "once our own direction has ended": ({ client, server, settle }) => {
+    "after a local half-close": ({ client, server, settle }) => {
       client.end();
       server.send("half of the ans");
       settle();
       expect(server.hasEnded).toBe(true);
     },
-    "while it is not read": ({ client, server, settle }) => {
+    "while reading is paused": ({ client, server, settle }) => {
       client.stream?.pause();
       server.send("half of the ans");
       settle();
@@ -152,7 +152,7 @@ describe("a forged FIN is a reset and is counted", () => {
   };
   for (const [name, reach] of Object.entries(states)) {
     for (const of of ["client", "server"] as const) {
-      if (name.startsWith("once our own") && of === "server") continue;
+      if (name.startsWith("after a local half-close") && of === "server") continue;
       test(`${name}, at the ${of}`, () => {
         const ends = pair();
         reach(ends);

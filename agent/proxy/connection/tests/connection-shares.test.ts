@@ -99,12 +99,12 @@ const KINDS: readonly [string, greedy: Dial, others: readonly Dial[]][] = [
     [fromHost("10.0.0.8"), fromOutside("10.0.0.9"), fromHost("10.0.0.1", "spiffe://mesh/x")],
   ],
   [
-    "an outsider",
+    "an external client",
     fromOutside("10.0.0.7"),
     [fromOutside("10.0.0.8"), fromHost("10.0.0.9"), fromOutside("fd00::1")],
   ],
   [
-    "an outsider with a network of addresses",
+    "an external client with many addresses in one IPv6 network",
     (mesh) => fromOutside(`fd00::${(++nextAddress).toString(16)}`)(mesh),
     [fromOutside("fd00:0:0:1::1"), fromHost("10.0.0.9")],
   ],

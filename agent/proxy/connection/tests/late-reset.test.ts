@@ -40,7 +40,7 @@ function expectFirstThenReset(hop: Hop): void {
 describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
   test.each([
     ["with a length", SECOND, BEGUN],
-    ["that ends by the close", SECOND, "HTTP/1.1 200 OK\r\n\r\nbegun"],
+    ["that is delimited by connection close", SECOND, "HTTP/1.1 200 OK\r\n\r\nbegun"],
     ["with a bad chunk", SECOND, `${CHUNKED}1\r\na\r\n`],
     ["to HTTP/1.0", SECOND.replace("1.1", "1.0"), CHUNKED + "1\r\na\r\n".repeat(100)],
   ])("a broken response %s does not discard the previous response", (name, second, text) => {
@@ -76,8 +76,8 @@ describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
 });
 
 test.each([
-  ["epoll alone", false],
-  ["io_uring, where the kernel has it", true],
+  ["epoll only", false],
+  ["io_uring, if the kernel supports it", true],
 ])("on real sockets the kernel's send queue is not discarded: %s", async (_name, usesUring) => {
   // Larger than the client's receive buffer, and smaller than the agent's send buffer.
   const body = "x".repeat(400_000);

@@ -210,7 +210,7 @@ describe("an agent rolls back a version on its own", () => {
   const retried = ROUTE(TO_V1).replace(/$/, '      retries: { attempts: 3, retryOn: "5xx" }\n');
   test.each<[string, App, string, string]>([
     ["whose failures are hidden by retries", { status: once(2) }, retried, ""],
-    ["that refuses every request", { status: () => 404 }, "", ""],
+    ["that rejects every request", { status: () => 404 }, "", ""],
     [
       "whose gRPC calls fail",
       { fields: "content-type: application/grpc\r\ngrpc-status: 14\r\n" },
@@ -235,7 +235,7 @@ describe("an agent rolls back a version on its own", () => {
 
   test.each<[string, App]>([
     ["fail", { status: once(7), afterMs: 30 }],
-    ["refuse", { status: (nth) => (nth % 3 === 0 ? 404 : 200) }],
+    ["reject requests", { status: (nth) => (nth % 3 === 0 ? 404 : 200) }],
   ])("but not an equal version, if both %s", (_what, app) => {
     const shop = new Shop(rollout(), 50, { [OLD]: app, [NEW]: app });
     shop.requestMany(5_000);

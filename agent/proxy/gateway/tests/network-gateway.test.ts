@@ -74,8 +74,8 @@ describe("nothing is dialled for", () => {
       record(message({ extensions: [...sni(nameEntry(NAME)), ...sni(nameEntry(NAME))] })),
     ],
     ["64 KB", record(message({ extensions: padded }))],
-    ["half a hello", helloFor(NAME).slice(0, 50)],
-    ["what is no TLS", [...Buffer.from("GET / HTTP/1.1\r\n\r\n")]],
+    ["a truncated ClientHello", helloFor(NAME).slice(0, 50)],
+    ["bytes that are not TLS", [...Buffer.from("GET / HTTP/1.1\r\n\r\n")]],
     ...[
       "8080.web.web.default.ironmesh",
       "8080.web.web.default.edge.ironmesh",

@@ -500,21 +500,21 @@ describe("malformed requests, RFC 9113 8.1.1", () => {
     ["an upper-case name", [...GET_FIELDS, ["X-A", "1"]], "field_name"],
     ["no name", [...GET_FIELDS, ["", "1"]], "field_name"],
     ["a colon in a name", [...GET_FIELDS, ["x:a", "1"]], "field_name"],
-    ["a line end in a value", [...GET_FIELDS, ["x-a", "1\r\nx-evil: 2"]], "field_value"],
+    ["CRLF in a value", [...GET_FIELDS, ["x-a", "1\r\nx-evil: 2"]], "field_value"],
     ["a NUL in a value", [...GET_FIELDS, ["x-a", "1\0"]], "field_value"],
-    ["a blank around a value", [...GET_FIELDS, ["x-a", " 1"]], "field_value"],
+    ["leading whitespace in a value", [...GET_FIELDS, ["x-a", " 1"]], "field_value"],
     ["connection", [...GET_FIELDS, ["connection", "close"]], "connection_field"],
     ["transfer-encoding", [...GET_FIELDS, ["transfer-encoding", "chunked"]], "connection_field"],
     ["upgrade", [...GET_FIELDS, ["upgrade", "websocket"]], "connection_field"],
     ["keep-alive", [...GET_FIELDS, ["keep-alive", "1"]], "connection_field"],
     ["proxy-connection", [...GET_FIELDS, ["proxy-connection", "1"]], "connection_field"],
-    ["te of more than trailers", [...GET_FIELDS, ["te", "gzip"]], "connection_field"],
+    ["te with a value other than trailers", [...GET_FIELDS, ["te", "gzip"]], "connection_field"],
     ["no method", GET_FIELDS.slice(1), "pseudo_field"],
     ["no path", GET_FIELDS.filter(([name]) => name !== ":path"), "pseudo_field"],
     ["no scheme", GET_FIELDS.filter(([name]) => name !== ":scheme"), "pseudo_field"],
     ["two methods", [GET_FIELDS[0], ...GET_FIELDS], "pseudo_field"],
     [
-      "a pseudo-header field behind others",
+      "a pseudo-header field after a regular field",
       [...GET_FIELDS.slice(0, 3), ["x", "y"], [":authority", "a"]],
       "pseudo_field",
     ],
@@ -526,7 +526,7 @@ describe("malformed requests, RFC 9113 8.1.1", () => {
       "pseudo_field",
     ],
     [
-      "a path with a blank",
+      "a path with a space",
       [...GET_FIELDS.slice(0, 2), [":path", "/a b"], [":authority", "a"]],
       "pseudo_field",
     ],
@@ -535,20 +535,20 @@ describe("malformed requests, RFC 9113 8.1.1", () => {
       [...GET_FIELDS.slice(0, 2), [":path", "http://a/"], [":authority", "a"]],
       "pseudo_field",
     ],
-    ["a method with a blank", [[":method", "GET /x"], ...GET_FIELDS.slice(1)], "pseudo_field"],
+    ["a method with a space", [[":method", "GET /x"], ...GET_FIELDS.slice(1)], "pseudo_field"],
     [
-      "a line end in the authority",
+      "CRLF in the authority",
       [...GET_FIELDS.slice(0, 3), [":authority", "a\r\nx: y"]],
       "pseudo_field",
     ],
-    ["a host that is another", [...GET_FIELDS, ["host", "other"]], "host"],
+    ["a host that differs from :authority", [...GET_FIELDS, ["host", "other"]], "host"],
     ["two hosts", [...GET_FIELDS.slice(0, 3), ["host", "a"], ["host", "a"]], "host"],
     [
-      "a length with content that is none",
+      "a non-zero content-length without a body",
       [...GET_FIELDS, ["content-length", "1"]],
       "content_length",
     ],
-    ["a length that is no number", [...GET_FIELDS, ["content-length", "+1"]], "content_length"],
+    ["a content-length with a sign", [...GET_FIELDS, ["content-length", "+1"]], "content_length"],
     [
       "two lengths",
       [...GET_FIELDS, ["content-length", "0"], ["content-length", "0"]],
@@ -632,21 +632,21 @@ describe("connection errors", () => {
   const block = blockOf(GET_FIELDS);
   const cases: readonly (readonly [string, (client: Http2End) => void, number])[] = [
     [
-      "a frame longer than we take",
+      "a frame above the maximum frame size",
       (c) => c.frame(FRAME.data, 0, 1, new Uint8Array(16_385)),
       CODE.frameSizeError,
     ],
-    ["DATA of stream 0", (c) => c.frame(FRAME.data, 0, 0, data), CODE.protocolError],
-    ["DATA of a stream that never was", (c) => c.frame(FRAME.data, 0, 1, data), CODE.protocolError],
+    ["DATA on stream 0", (c) => c.frame(FRAME.data, 0, 0, data), CODE.protocolError],
+    ["DATA on an idle stream", (c) => c.frame(FRAME.data, 0, 1, data), CODE.protocolError],
     [
       "padding that is longer than its frame",
       (c) => c.frame(FRAME.headers, FLAG.padded | FLAG.endHeaders, 1, Uint8Array.from([9, 1])),
       CODE.protocolError,
     ],
-    ["HEADERS of stream 0", (c) => c.headers(0, GET_FIELDS), CODE.protocolError],
-    ["HEADERS of a stream of ours", (c) => c.headers(2, GET_FIELDS), CODE.protocolError],
+    ["HEADERS on stream 0", (c) => c.headers(0, GET_FIELDS), CODE.protocolError],
+    ["HEADERS on an even stream id", (c) => c.headers(2, GET_FIELDS), CODE.protocolError],
     [
-      "a stream below one that was",
+      "a stream id below an earlier one",
       (c) => {
         c.headers(5, GET_FIELDS);
         c.headers(3, GET_FIELDS);
@@ -654,17 +654,17 @@ describe("connection errors", () => {
       CODE.protocolError,
     ],
     [
-      "a block that is none",
+      "an invalid header block",
       (c) => c.frame(FRAME.headers, FLAG.endHeaders, 1, Uint8Array.from([0x80])),
       CODE.compressionError,
     ],
     [
-      "CONTINUATION of nothing",
+      "CONTINUATION without HEADERS",
       (c) => c.frame(FRAME.continuation, FLAG.endHeaders, 1, block),
       CODE.protocolError,
     ],
     [
-      "another frame within a block",
+      "another frame within a header block",
       (c) => {
         c.frame(FRAME.headers, 0, 1, block);
         c.frame(FRAME.ping, 0, 0, new Uint8Array(8));
@@ -672,71 +672,75 @@ describe("connection errors", () => {
       CODE.protocolError,
     ],
     [
-      "CONTINUATION of another stream",
+      "CONTINUATION on another stream",
       (c) => {
         c.frame(FRAME.headers, 0, 1, block);
         c.frame(FRAME.continuation, 4, 3, block);
       },
       CODE.protocolError,
     ],
-    ["SETTINGS of a stream", (c) => c.frame(FRAME.settings, 0, 1), CODE.protocolError],
-    ["SETTINGS of another length", (c) => c.frame(FRAME.settings, 0, 0, data), CODE.frameSizeError],
+    ["SETTINGS on a stream", (c) => c.frame(FRAME.settings, 0, 1), CODE.protocolError],
     [
-      "an answer to SETTINGS with content",
+      "SETTINGS with an invalid length",
+      (c) => c.frame(FRAME.settings, 0, 0, data),
+      CODE.frameSizeError,
+    ],
+    [
+      "a SETTINGS ACK with a payload",
       (c) => c.frame(FRAME.settings, FLAG.ack, 0, new Uint8Array(6)),
       CODE.frameSizeError,
     ],
     [
-      "a window larger than can be",
+      "INITIAL_WINDOW_SIZE above the maximum",
       (c) => c.setting(SETTING.initialWindowSize, 0x8000_0000),
       CODE.flowControlError,
     ],
     [
-      "a frame size smaller than can be",
+      "MAX_FRAME_SIZE below the minimum",
       (c) => c.setting(SETTING.maxFrameSize, 100),
       CODE.protocolError,
     ],
-    ["push that is neither", (c) => c.setting(SETTING.enablePush, 2), CODE.protocolError],
+    ["ENABLE_PUSH other than 0 or 1", (c) => c.setting(SETTING.enablePush, 2), CODE.protocolError],
     [
       "PUSH_PROMISE",
       (c) => c.frame(FRAME.pushPromise, 4, 1, new Uint8Array(5)),
       CODE.protocolError,
     ],
-    ["PING of a stream", (c) => c.frame(FRAME.ping, 0, 1, new Uint8Array(8)), CODE.protocolError],
-    ["PING of another length", (c) => c.frame(FRAME.ping, 0, 0, data), CODE.frameSizeError],
+    ["PING on a stream", (c) => c.frame(FRAME.ping, 0, 1, new Uint8Array(8)), CODE.protocolError],
+    ["PING with an invalid length", (c) => c.frame(FRAME.ping, 0, 0, data), CODE.frameSizeError],
     [
-      "GOAWAY of a stream",
+      "GOAWAY on a stream",
       (c) => c.frame(FRAME.goaway, 0, 1, new Uint8Array(8)),
       CODE.protocolError,
     ],
+    ["RST_STREAM on an idle stream", (c) => c.word(FRAME.rstStream, 1, 0), CODE.protocolError],
     [
-      "RST_STREAM of a stream that never was",
-      (c) => c.word(FRAME.rstStream, 1, 0),
-      CODE.protocolError,
-    ],
-    [
-      "RST_STREAM of another length",
+      "RST_STREAM with an invalid length",
       (c) => c.frame(FRAME.rstStream, 0, 1, data),
       CODE.frameSizeError,
     ],
     [
-      "PRIORITY of stream 0",
+      "PRIORITY on stream 0",
       (c) => c.frame(FRAME.priority, 0, 0, new Uint8Array(5)),
       CODE.protocolError,
     ],
     [
-      "WINDOW_UPDATE of another length",
+      "WINDOW_UPDATE with an invalid length",
       (c) => c.frame(FRAME.windowUpdate, 0, 0, data),
       CODE.frameSizeError,
     ],
-    ["WINDOW_UPDATE by nothing", (c) => c.word(FRAME.windowUpdate, 0, 0), CODE.protocolError],
     [
-      "WINDOW_UPDATE beyond what can be",
+      "WINDOW_UPDATE with an increment of 0",
+      (c) => c.word(FRAME.windowUpdate, 0, 0),
+      CODE.protocolError,
+    ],
+    [
+      "WINDOW_UPDATE that overflows the window",
       (c) => c.word(FRAME.windowUpdate, 0, 0x7fff_ffff),
       CODE.flowControlError,
     ],
     [
-      "WINDOW_UPDATE of a stream that never was",
+      "WINDOW_UPDATE on an idle stream",
       (c) => c.word(FRAME.windowUpdate, 7, 1),
       CODE.protocolError,
     ],

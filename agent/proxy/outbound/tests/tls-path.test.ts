@@ -202,12 +202,12 @@ describe("a ClientHello", () => {
 
 describe("on a port that routes by server name", () => {
   const CASES: Record<string, number[]> = {
-    "HTTP in the clear": [..."GET / HTTP/1.1\r\n"].map((c) => c.charCodeAt(0)),
-    "an SSLRequest of PostgreSQL": [0, 0, 0, 8, 4, 210, 22, 47],
-    "a hello with two names": record(
+    "plaintext HTTP": [..."GET / HTTP/1.1\r\n"].map((c) => c.charCodeAt(0)),
+    "a PostgreSQL SSLRequest": [0, 0, 0, 8, 4, 210, 22, 47],
+    "a ClientHello with two names": record(
       message({ extensions: sni(nameEntry("a.example"), nameEntry("b.example")) }),
     ),
-    "a hello that is too long": record([1, 1, 0, 0, 3, 3]),
+    "a ClientHello that is too long": record([1, 1, 0, 0, 3, 3]),
   };
   for (const [name, bytes] of Object.entries(CASES))
     test(`${name} is refused at once`, () => {

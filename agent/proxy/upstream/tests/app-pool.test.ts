@@ -109,7 +109,7 @@ const CASES: readonly Case[] = [
   ],
   ["http.http2MaxRequests", inbound("http: { http2MaxRequests: 2 }"), "", refused, 1, 0],
   [
-    "a port's own pool, in the place of the workload's",
+    "a port-level pool that overrides the workload's",
     sidecar(
       "{ ingress: [{ port: { number: 8080, protocol: HTTP }, connectionPool: { http: { http2MaxRequests: 1 } } }], inboundConnectionPool: { http: { http2MaxRequests: 2 } } }",
     ),
