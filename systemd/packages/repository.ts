@@ -132,9 +132,16 @@ function indexApt(directory: string, keys: readonly string[]): void {
     }
   }
   const fields = {
-    ...{ Origin: "Ironmesh", Label: "Ironmesh", Suite: "stable", Codename: "stable" },
-    ...{ Components: "main", "Acquire-By-Hash": "yes", MD5: "false", SHA1: "false" },
-    ...{ SHA512: "false", Architectures: ARCHITECTURES.map(({ deb }) => deb).join(" ") },
+    Origin: "Ironmesh",
+    Label: "Ironmesh",
+    Suite: "stable",
+    Codename: "stable",
+    Components: "main",
+    "Acquire-By-Hash": "yes",
+    MD5: "false",
+    SHA1: "false",
+    SHA512: "false",
+    Architectures: ARCHITECTURES.map(({ deb }) => deb).join(" "),
   };
   const options = Object.entries(fields).map(
     ([name, value]) => `-oAPT::FTPArchive::Release::${name}=${value}`,

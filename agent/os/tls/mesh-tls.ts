@@ -158,7 +158,8 @@ export class MeshTls {
       cert: key.certificates.join("\n"),
       ca: this.#trust.join("\n"),
       minVersion: "TLSv1.3",
-      ...{ requestCert: true, rejectUnauthorized: false },
+      requestCert: true,
+      rejectUnauthorized: false,
     }) as unknown as Context;
   }
 

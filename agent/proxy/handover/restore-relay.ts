@@ -78,7 +78,12 @@ const closedStreamOf = ({ down: { end } }: MovedRelay): Stream => ({
   peerAddress: end.peerAddress,
   peerPort: end.peerPort,
   mesh: end.is === "link" ? end.peer : undefined,
-  ...{ write: () => 0, pause() {}, resume() {}, endWrite() {}, close() {}, reset() {} },
+  write: () => 0,
+  pause() {},
+  resume() {},
+  endWrite() {},
+  close() {},
+  reset() {},
 });
 
 function shareOf(
