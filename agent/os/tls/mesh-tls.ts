@@ -153,14 +153,16 @@ export class MeshTls {
   }
 
   #context(key: MeshIdentityKey): Context {
-    return tls.createSecureContext({
+    // The last two options repeat the listener's. Node's type for a context lacks them.
+    const options: tls.TlsOptions = {
       key: key.keyPem,
       cert: key.certificates.join("\n"),
       ca: this.#trust.join("\n"),
       minVersion: "TLSv1.3",
       requestCert: true,
       rejectUnauthorized: false,
-    }) as unknown as Context;
+    };
+    return tls.createSecureContext(options) as unknown as Context;
   }
 
   /**
