@@ -52,13 +52,5 @@ function refused(hosts: readonly HostStatus[], version: number): CommandFailure 
   );
 }
 
-// `apply --wait` prints these phrases, and the demo reads them from its output.
-export const reachedText = (version: number, tookMs: number): string =>
-  `version ${version} after ${tookMs} ms`;
+/** `apply --wait` prints this phrase, and the demo looks for it. */
 export const DISCONNECTED_TEXT = "these hosts are disconnected and get it when they reconnect";
-
-/** The milliseconds in reachedText(). Undefined if they are missing, or a host was disconnected. */
-export function reachedAllAfterMs(output: string): number | undefined {
-  const [, tookMs] = /version \d+ after (\d+) ms/.exec(output) ?? [];
-  return tookMs === undefined || output.includes(DISCONNECTED_TEXT) ? undefined : Number(tookMs);
-}

@@ -7,7 +7,6 @@ import { needsConsul, runChecks, STEP_NUMBERS } from "./checks/run-checks.ts";
 
 interface CheckArgs extends DemoOptions {
   readonly part?: readonly number[];
-  readonly slack: number;
   readonly powerLosses: number;
   readonly consulAway: number;
 }
@@ -28,26 +27,12 @@ const parseUpTo =
     return number;
   };
 
-/** A shared machine is sometimes slow, so tests there use --slack to relax the timing limits. */
-function parseSlack(text: string): number {
-  const slack = Number(text);
-  if (!(slack >= 1 && slack <= 10))
-    throw new InvalidArgumentError("Expected a number from 1 to 10.");
-  return slack;
-}
-
 const command = addDemoOptions(new Command("npm start -- --check"))
   .description("Run the demo unattended and print one line for each step.")
   .addOption(
     new Option("--part <n[,m]>", `only these steps (${STEP_NUMBERS.join(", ")})`).argParser(
       parseParts,
     ),
-  )
-  .addOption(
-    new Option("--slack <n>", "multiply the time limits by this factor")
-      .argParser(parseSlack)
-      .default(1)
-      .hideHelp(),
   )
   .addOption(
     new Option("--power-losses <n>", "the number of power losses in step 6")
@@ -60,7 +45,7 @@ const command = addDemoOptions(new Command("npm start -- --check"))
       .default(1),
   );
 const args = command.parse().opts<CheckArgs>();
-const { registry, runtime, slack } = args;
+const { registry, runtime } = args;
 const effort = { powerLosses: args.powerLosses, consulOutageSeconds: args.consulAway };
 const parts =
   args.part ?? (registry === "consul" ? STEP_NUMBERS.filter((n) => n !== 12) : STEP_NUMBERS);
@@ -72,6 +57,6 @@ process.exit(
     registry,
     runtime,
     keepsFailed: args.keep ?? false,
-    run: (makeDemo, progress) => runChecks(makeDemo, progress, { registry, parts, slack, effort }),
+    run: (makeDemo, progress) => runChecks(makeDemo, progress, { registry, parts, effort }),
   }),
 );

@@ -60,8 +60,7 @@ function underDeno(runtime: string): void {
 
   test("the demo's check holds in its first five steps", () => {
     expect([existsSync(EXECUTABLE), existsSync(BUNDLE)]).toEqual([true, true]);
-    // Under Deno the steps must pass, but config propagation may be slower.
-    const args = ["test/demo/main.ts", "--runtime", "deno", "--part", CHECK_STEPS, "--slack", "3"];
+    const args = ["test/demo/main.ts", "--runtime", "deno", "--part", CHECK_STEPS];
     const { status, stdout, stderr } = spawnSync(process.execPath, args, {
       encoding: "utf8",
       timeout: 300_000,

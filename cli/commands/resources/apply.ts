@@ -16,7 +16,7 @@ import {
   withServer,
 } from "../../client/command-context.ts";
 import { Refusal, type ServerClient } from "../../client/server-client.ts";
-import { DISCONNECTED_TEXT, reachedText, waitForAgents } from "../../client/wait-for-agents.ts";
+import { DISCONNECTED_TEXT, waitForAgents } from "../../client/wait-for-agents.ts";
 import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { printProblems, readValidFiles } from "../resource-files.ts";
@@ -98,7 +98,7 @@ export async function showApplied(
     terminal,
   );
   terminal.err(
-    `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} ${reachedText(applied.version, tookMs)}`,
+    `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${applied.version} after ${tookMs} ms`,
   );
   if (disconnected.length > 0) terminal.err(`${DISCONNECTED_TEXT}: ${disconnected.join(", ")}`);
 }

@@ -1,6 +1,6 @@
 // Drives the demo's config server through the same meshctl commands that a user would run.
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import { reachedAllAfterMs } from "../../client/wait-for-agents.ts";
+import { DISCONNECTED_TEXT } from "../../client/wait-for-agents.ts";
 import { type ExampleName, examplePath } from "./run-directory.ts";
 import { type Finished, run } from "./shell.ts";
 
@@ -40,17 +40,13 @@ export class Operator {
     await this.runOrThrow("apply", "-f", examplePath(name));
   }
 
-  /**
-   * Applies the file, and waits until every affected agent runs it. `reachedMs` counts from the
-   * server's response, `waitedMs` from the start.
-   */
-  async applyAndWait(name: ExampleName): Promise<{ reachedMs: number; waitedMs: number }> {
+  /** Applies the file, and waits until every affected agent runs it. Resolves to milliseconds. */
+  async applyAndWait(name: ExampleName): Promise<number> {
     const startedMs = performance.now();
     const { code, stderr } = await this.run("apply", "-f", examplePath(name), "--wait");
-    const reachedMs = reachedAllAfterMs(stderr);
-    if (code !== 0 || reachedMs === undefined)
+    if (code !== 0 || stderr.includes(DISCONNECTED_TEXT))
       throw new Error(`${name} did not reach all agents: ${stderr}`);
-    return { reachedMs, waitedMs: Math.round(performance.now() - startedMs) };
+    return Math.round(performance.now() - startedMs);
   }
 
   /** Whether every host is connected and up to date with the latest version. */

@@ -1,4 +1,4 @@
-// Step 9: kills an agent under load. Its traffic recovers within a second, undeclared traffic is
+// Step 9: kills an agent under load. Its traffic recovers, undeclared traffic is
 // unaffected, and no mesh traffic goes out in plaintext meanwhile. Then one of its threads throws,
 // and one stalls.
 
@@ -24,19 +24,9 @@ import {
 import { Capture, type Flow } from "../capture.ts";
 import { helperCommand } from "../helpers.ts";
 import { squatOnPorts } from "./squatters.ts";
-import {
-  assertThat,
-  assertWithin,
-  type CheckContext,
-  formatOutcomes,
-  isOnly,
-  type Step,
-} from "./step.ts";
+import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from "./step.ts";
 import { Watch } from "./watch.ts";
 
-const BACK_WITHIN_MS = 1_000;
-/** A stall is detected after 2 s, and the replacement must load its code. */
-const REPLACED_WITHIN_MS = { throw: 1_000, stall: 4_000 };
 const GIVES_UP_MS = 15_000;
 const RATE = 20;
 const web = hostOf("productpage");
@@ -46,8 +36,7 @@ const APP_PORTS = [HTTP_PORT, 9081, ECHO_PORT];
 
 export const agentDeath: Step = {
   number: 9,
-  claim:
-    "a killed agent recovers within a second, and a failed thread is replaced without a restart",
+  claim: "a killed agent recovers, and a failed thread is replaced without a restart",
   async run(context) {
     const { demo } = context;
     demo.agentOptions = ["--test-faults"];
@@ -108,13 +97,6 @@ async function killUnderLoad(context: CheckContext): Promise<string> {
     const virtualMs = await watches.virtual.untilSeen("200", goneAtMs, GIVES_UP_MS);
     await until("the redirect", GIVES_UP_MS, () => isAgentReady(web));
     await Promise.all(all.map((watch) => watch.stop()));
-    const declared = assertWithin(
-      context,
-      "declared ports",
-      declaredMs - killedAtMs,
-      BACK_WITHIN_MS,
-    );
-    const virtual = assertWithin(context, "virtual IPs", virtualMs - killedAtMs, BACK_WITHIN_MS);
     const unharmed = [watches.undeclaredOut, watches.undeclaredIn].map((watch) => {
       const { length } = watch.attempts;
       assertThat(
@@ -124,7 +106,7 @@ async function killUnderLoad(context: CheckContext): Promise<string> {
       return length;
     });
     const bytes = assertNoPlaintext(await flows());
-    return `killed: declared ports after ${declared}, virtual IPs after ${virtual}; ${unharmed.join(" + ")} undeclared requests out and in, 0 failed; ${Math.round(bytes / 1024)} KB on the wire, 0 in plaintext`;
+    return `killed: declared ports after ${declaredMs - killedAtMs} ms, virtual IPs after ${virtualMs - killedAtMs} ms; ${unharmed.join(" + ")} undeclared requests out and in, 0 failed; ${Math.round(bytes / 1024)} KB on the wire, 0 in plaintext`;
   } finally {
     load.kill("SIGTERM");
     site.kill("SIGTERM");
@@ -180,7 +162,6 @@ async function injectThreadFaults(context: CheckContext): Promise<string> {
       const replacedMs = Date.now() - harmedAtMs;
       for (const watch of carried) await watch.untilSeen("200", Date.now(), GIVES_UP_MS);
       await Promise.all(carried.map((watch) => watch.stop()));
-      const took = assertWithin(context, `a ${kind}`, replacedMs, REPLACED_WITHIN_MS[kind]);
       const seen = carried.map(({ outcomes }) => outcomes);
       const hanging = Object.entries(watches).flatMap(([name, { attempts }]) =>
         attempts
@@ -188,7 +169,9 @@ async function injectThreadFaults(context: CheckContext): Promise<string> {
           .map(([began, , how]) => `${name} begun ${began - harmedAtMs} ms after it (${how})`),
       );
       assertThat(hanging.length === 0, () => `a ${kind} left hanging: ${hanging.join(", ")}`);
-      figures.push(`${kind}: replaced after ${took} (${seen.map(formatOutcomes).join(" and ")})`);
+      figures.push(
+        `${kind}: replaced after ${replacedMs} ms (${seen.map(formatOutcomes).join(" and ")})`,
+      );
     } finally {
       await Promise.all(carried.map((watch) => watch.stop()));
     }

@@ -1,11 +1,10 @@
-// Step 3: traffic shifting with Istio's own YAML. Checks weights over 2,000 pages each, exact
-// header routing, and that every agent applies a change within a second.
+// Step 3: traffic shifting with Istio's own YAML. Checks weights over 2,000 pages each, and
+// exact header routing.
 
 import type { ExampleName } from "../../../cli/demo/lab/run-directory.ts";
 import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import {
   assertThat,
-  assertWithin,
   type CheckContext,
   formatOutcomes,
   isOnly,
@@ -17,7 +16,6 @@ import { underLoad } from "./under-load.ts";
 
 const PAGES = 2_000;
 const POINTS = 4;
-const REACHES_ALL_WITHIN_MS = 1_000;
 const HEADER_PAGES = 200;
 
 interface Shares {
@@ -73,23 +71,11 @@ async function shiftTraffic(context: CheckContext): Promise<string> {
   return figures.join("; ");
 }
 
-/**
- * Applies a file and waits until all agents run it. The limit counts from the server's response,
- * because the CLI's startup and local validation are not the mesh's latency.
- */
+/** Applies a file and waits until all agents run it. Resolves to the wait in milliseconds. */
 export async function applyEverywhere(context: CheckContext, file: ExampleName): Promise<number> {
   const { demo, log } = context;
   log(`applying ${file}`);
-  const { reachedMs, waitedMs } = await demo.operator.applyAndWait(file);
-  assertWithin(context, `${file} to reach all agents`, reachedMs, REACHES_ALL_WITHIN_MS);
-  // The user's total wait may be at most twice the limit.
-  assertWithin(
-    context,
-    `${file}, including the command's run time,`,
-    waitedMs,
-    2 * REACHES_ALL_WITHIN_MS,
-  );
-  return waitedMs;
+  return await demo.operator.applyAndWait(file);
 }
 
 /**

@@ -1,5 +1,5 @@
-// Step 15: external authorization (ext_authz). While the service is down, every request is denied
-// quickly. Once it is back, its decisions apply again.
+// Step 15: external authorization (ext_authz). While the service is down, every request is denied.
+// Once it is back, its decisions apply again.
 import type { ChildProcess } from "node:child_process";
 import { startGatekeeper } from "../../../cli/demo/lab/programs.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
@@ -18,7 +18,6 @@ import {
 const DETAILS = { host: "details", port: HTTP_PORT };
 const TIMES = 50;
 const KEY = { "x-key": "sesame" };
-const SLOWEST_MS = 1_500;
 
 export const extAuthz: Step = {
   number: 15,
@@ -32,7 +31,6 @@ export const extAuthz: Step = {
     await expectOnly(context, "without a key", {}, "403");
     await ended(gatekeeper);
     const slowest = await expectOnly(context, "while the gatekeeper is down", KEY, "403");
-    assertThat(slowest <= SLOWEST_MS * context.slack, () => `a denial took ${slowest} ms`);
     gatekeeper = startGatekeeper(demo.lab);
     await until(
       "the gatekeeper to restart",

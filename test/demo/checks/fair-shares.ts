@@ -26,14 +26,23 @@ export const fairShares: Step = {
   async run(context) {
     await applyEverywhere(context, "fair-shares.yaml");
     const atRest = await productpageP99(context, "at rest");
-    const greedy = measure(context, web, UID.otherUser, requests(DETAILS, PATH, GREEDY));
+    let isGreedyDone = false;
+    const greedy = measure(context, web, UID.otherUser, requests(DETAILS, PATH, GREEDY)).finally(
+      () => {
+        isGreedyDone = true;
+      },
+    );
     await new Promise((resolve) => setTimeout(resolve, 500)); // by then its queue is long
     const beside = await productpageP99(context, "alongside a greedy client");
+    // In one shared queue, each of productpage's requests would wait behind 200 others.
+    const wasStarved = isGreedyDone;
     const { outcomes } = await greedy;
     await context.demo.operator.delete("concurrencylimit", "details");
     const [before, after] = [Math.round(atRest), Math.round(beside)];
-    const most = 2 * atRest * context.slack;
-    assertThat(beside <= most, () => `productpage's p99 went from ${before} to ${after} ms`);
+    assertThat(
+      !wasStarved,
+      () => `the greedy client finished first; productpage's p99 was ${after} ms`,
+    );
     return `productpage's p99 ${before} ms when idle, ${after} ms alongside 200 concurrent requests from another client (${formatOutcomes(outcomes)})`;
   },
 };

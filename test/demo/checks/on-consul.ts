@@ -37,11 +37,6 @@ const FOUND = "library";
 const ALIAS = "shelf";
 const MESHED = ["productpage", "details", "reviews", "ratings", "echo"];
 const TIMES = 20;
-/**
- * Extra slack factor over the embedded store: Consul must commit each change, and its server is one
- * more process.
- */
-const CONSUL_COSTS = 2;
 const web = hostOf("productpage");
 
 const STORY: readonly Step[] = [membership, wire, canary, peerAuthentication, authorization];
@@ -52,12 +47,10 @@ export const onConsul: Step = {
   async run(context) {
     for (const step of STORY) {
       const log = (text: string): void => context.log(`step ${step.number} on Consul: ${text}`);
-      await step
-        .run({ ...context, log, slack: context.slack * CONSUL_COSTS })
-        .catch((cause: unknown) => {
-          const why = messageOf(cause);
-          throw new Error(`step ${step.number}: ${why}`, { cause });
-        });
+      await step.run({ ...context, log }).catch((cause: unknown) => {
+        const why = messageOf(cause);
+        throw new Error(`step ${step.number}: ${why}`, { cause });
+      });
     }
     const catalog = await oneCatalog(context);
     const outage = await underLoad(context, () => withoutConsul(context));

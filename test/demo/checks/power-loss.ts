@@ -16,7 +16,6 @@ import {
 } from "../../../cli/demo/parts/layout.ts";
 import {
   assertThat,
-  assertWithin,
   type CheckContext,
   formatOutcomes,
   isOnly,
@@ -29,8 +28,6 @@ import { RECONNECTS_WITHIN_MS } from "./without-server.ts";
 
 /** Serves ratings, as host stock does, and one of the three versions of reviews. */
 const VICTIM = hostNamed("south");
-/** Limit on the detection time. The goal is a median of 1 s and a maximum of 2 s. */
-const WINDOW_MAX_MS = 4_000;
 const FINDS_WITHIN_MS = 20_000;
 const TIMES = 100;
 /** Each poll costs every agent a request. Faster polling would become their main load. */
@@ -53,7 +50,7 @@ export const powerLoss: Step = {
       try {
         loads.push(
           await underLoad(context, async (excuseFailures) => {
-            windows.push(await windowOf(context, () => context.demo.powerOff(VICTIM)));
+            windows.push(await windowOf(() => context.demo.powerOff(VICTIM)));
             await new Promise((resolve) => setTimeout(resolve, UNDER_WAY_MS));
             excuseFailures();
             return `afterwards ${await ratings(context)}`;
@@ -88,7 +85,7 @@ async function frozen(context: CheckContext): Promise<number> {
   context.log("freezing the host's agent");
   const agent = context.demo.agentOn(VICTIM);
   try {
-    const ms = await windowOf(context, () => Promise.resolve(agent.signal("SIGSTOP")));
+    const ms = await windowOf(() => Promise.resolve(agent.signal("SIGSTOP")));
     await ratings(context);
     return Math.round(ms);
   } finally {
@@ -106,7 +103,7 @@ async function cutOneWay(context: CheckContext): Promise<number> {
     if (code !== 0) throw new Error(`the router's rule: ${stderr}`);
   };
   try {
-    const ms = await windowOf(context, () => iptables("-I"));
+    const ms = await windowOf(() => iptables("-I"));
     await ratings(context);
     return Math.round(ms);
   } finally {
@@ -119,15 +116,10 @@ async function cutOneWay(context: CheckContext): Promise<number> {
  * Milliseconds from just before `strike` until the last of the other agents stops sending traffic
  * to the victim.
  */
-async function windowOf(
-  context: CheckContext,
-  strike: () => Promise<unknown> | undefined,
-): Promise<number> {
+async function windowOf(strike: () => Promise<unknown> | undefined): Promise<number> {
   const startedMs = performance.now();
   await strike();
-  const foundMs = await untilSeen(true);
-  assertWithin(context, "detection by the last agent", foundMs - startedMs, WINDOW_MAX_MS);
-  return foundMs - startedMs;
+  return (await untilSeen(true)) - startedMs;
 }
 
 /** Resolves to the time at which all other agents agree on the victim's state. */

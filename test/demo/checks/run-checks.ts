@@ -1,4 +1,4 @@
-// `npm start -- --check`: the demo's story unattended. One line a step; all of them must hold.
+// `npm start -- --check`: runs the demo unattended, and prints one line for each step.
 
 import colors from "picocolors";
 import { messageOf } from "../../../agent/base/errors.ts";
@@ -68,7 +68,6 @@ export const needsConsul = (parts: readonly number[]): boolean =>
 export interface CheckOptions {
   readonly registry: "embedded" | "consul";
   readonly parts: readonly number[];
-  readonly slack: number;
   readonly effort: Effort;
 }
 
@@ -76,7 +75,7 @@ export interface CheckOptions {
 export async function runChecks(
   makeDemo: MakeDemo,
   progress: Progress,
-  { registry, parts, slack, effort }: CheckOptions,
+  { registry, parts, effort }: CheckOptions,
 ): Promise<number> {
   for (const [number, reason] of SKIPPED)
     if (parts.includes(number)) progress.line(`skipped ${number}, which needs root: ${reason}`);
@@ -90,36 +89,42 @@ export async function runChecks(
   const reader = parts.find((part) => [...NEEDS_CAPTURE, agentDeath.number].includes(part));
   if (!IS_ROOTLESS && reader !== undefined && pathOf("tcpdump") === undefined)
     throw new Error(`step ${reader} reads packets with tcpdump: apt-get install -y tcpdump`);
-  let failed = 0;
-  if (together.length > 0) {
-    const demo = makeDemo(registry);
-    failed += await runSteps(demo, progress, { steps: together, slack, effort });
+  let passed = 0;
+  let demo: Demo | undefined;
+  for (const [group, store] of [
+    [together, registry],
+    [apart, "consul"],
+  ] as const) {
+    if (group.length === 0) continue;
+    await demo?.stop(); // Both demos use the same addresses and names.
+    demo = makeDemo(store);
+    const count = await runSteps(demo, progress, { steps: group, effort });
     if (demo.lab.isDown) return 1; // interrupted
-    // Both demos use the same addresses and names.
-    if (apart.length > 0) await demo.stop();
+    passed += count;
+    if (count < group.length) break;
   }
-  if (apart.length > 0)
-    failed += await runSteps(makeDemo("consul"), progress, { steps: apart, slack, effort });
   const total = (progress.elapsedMs() / 1000).toFixed(1);
   progress.line(
-    failed === 0
+    passed === steps.length
       ? colors.green(`all ${steps.length} steps passed in ${total} s`)
-      : colors.red(`${failed} of ${steps.length} steps failed in ${total} s`),
+      : colors.red(`stopped after ${total} s: ${passed} of ${steps.length} steps passed`),
   );
-  return failed === 0 ? 0 : 1;
+  return passed === steps.length ? 0 : 1;
 }
 
 const NEEDS_CAPTURE: readonly number[] = [wire.number, onConsul.number];
 
 interface Run {
   readonly steps: readonly Step[];
-  readonly slack: number;
   readonly effort: Effort;
 }
 
-/** Resolves to the number of failed steps. */
+/**
+ * Resolves to the number of passed steps. Stops at the first failure, because a failed step can
+ * leave its policies applied or a process stopped.
+ */
 async function runSteps(demo: Demo, progress: Progress, run: Run): Promise<number> {
-  const { steps, slack, effort } = run;
+  const { steps, effort } = run;
   const isCaptured = !IS_ROOTLESS && steps.some(({ number }) => NEEDS_CAPTURE.includes(number));
   let capture: Capture | undefined;
   const beganMs = progress.elapsedMs();
@@ -132,20 +137,23 @@ async function runSteps(demo: Demo, progress: Progress, run: Run): Promise<numbe
   progress.line(
     `five hosts and the bookstore${on}: first page after ${(startedMs / 1000).toFixed(1)} s`,
   );
-  let failed = 0;
+  let passed = 0;
   for (const step of steps) {
     if (demo.lab.isDown) break; // interrupted
     const sinceMs = progress.elapsedMs();
     const log = (text: string): void => progress.step(`step ${step.number}: ${text}`);
-    const outcome = await step.run({ demo, url, capture, slack, effort, log }).then(
-      (figures) => `${colors.green("ok")} ${step.number} ${step.claim}: ${figures}`,
-      (cause: unknown) => {
-        failed += 1;
-        return `${colors.red("NOT OK")} ${step.number} ${step.claim}: ${messageOf(cause)}`;
-      },
-    );
-    progress.line(`${outcome} (${((progress.elapsedMs() - sinceMs) / 1000).toFixed(1)} s)`);
+    const report = (verdict: string, details: string): void => {
+      const seconds = ((progress.elapsedMs() - sinceMs) / 1000).toFixed(1);
+      progress.line(`${verdict} ${step.number} ${step.claim}: ${details} (${seconds} s)`);
+    };
+    try {
+      report(colors.green("ok"), await step.run({ demo, url, capture, effort, log }));
+    } catch (cause) {
+      report(colors.red("NOT OK"), messageOf(cause));
+      demo.keepLogs();
+      break;
+    }
+    passed += 1;
   }
-  if (failed > 0) demo.keepLogs();
-  return failed;
+  return passed;
 }

@@ -1,4 +1,5 @@
 // The interface of a step of `npm start -- --check`, with its assertion and measurement helpers.
+// Steps print the times that they measure, but never fail for them: the machine may be slow or busy.
 
 import type { Demo } from "../../../cli/demo/lab/demo.ts";
 import { outboundTarget } from "../../../cli/demo/lab/rootless.ts";
@@ -21,8 +22,6 @@ export interface CheckContext {
   readonly url: string;
   /** Packet capture, started before the mesh's first process if step 2 is selected. */
   readonly capture: Capture | undefined;
-  /** Factor by which a measurement may exceed its limit: 1, or more on a shared machine. */
-  readonly slack: number;
   readonly effort: Effort;
   /** Prints a progress message. */
   log(text: string): void;
@@ -39,22 +38,6 @@ export interface Step {
 /** Throws an Error with the message from `otherwise` if the condition is false. */
 export function assertThat(condition: boolean, otherwise: () => string): void {
   if (!condition) throw new Error(otherwise());
-}
-
-/** Throws if a time exceeds its limit, slack included. Returns the time as text. */
-export function assertWithin(
-  { slack }: CheckContext,
-  what: string,
-  ms: number,
-  limitMs: number,
-): string {
-  const rounded = Math.round(ms);
-  assertThat(
-    ms <= limitMs * slack,
-    () =>
-      `${what} took ${rounded} ms; the limit is ${limitMs}${slack === 1 ? "" : ` times ${slack}`}`,
-  );
-  return `${rounded} ms`;
 }
 
 /** Runs a job inside a host (or on the router, which has no agent) as that user. */

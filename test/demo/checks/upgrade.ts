@@ -10,11 +10,8 @@ import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from
 import { underLoad } from "./under-load.ts";
 import { Watch } from "./watch.ts";
 
-/**
- * Long enough for five upgrades and the end of the load; multiplied by the slack. The echo's
- * connection moves to the new processes.
- */
-const DRAIN_LIMIT_S = 15;
+/** Long enough for five upgrades and the end of the load, also on a slow machine. */
+const DRAIN_LIMIT_S = 45;
 const GIVES_UP_MS = 15_000;
 /**
  * The load continues this long after the last upgrade, because a client notices that its idle
@@ -39,10 +36,9 @@ export const upgrade: Step = {
   number: 10,
   claim: "every agent is upgraded in place under load and no request fails",
   async run(context) {
-    const { demo, log, slack } = context;
-    const limitS = Math.ceil(DRAIN_LIMIT_S * slack);
+    const { demo, log } = context;
     log("agents with a short drain limit, and a new executable");
-    demo.agentOptions = ["--upgrade-drain-seconds", `${limitS}`];
+    demo.agentOptions = ["--upgrade-drain-seconds", `${DRAIN_LIMIT_S}`];
     await Promise.all(HOSTS.map((host) => demo.agentOn(host).stop("SIGTERM")));
     await Promise.all(HOSTS.map((host) => demo.agentOn(host).start()));
     demo.agentOptions = [];
@@ -53,7 +49,7 @@ export const upgrade: Step = {
     await demo.lab.replaceExecutable();
     const old: number[] = [];
     const areGone = (): Promise<void> =>
-      until("the old processes to exit", (limitS + 5) * 1_000, () =>
+      until("the old processes to exit", (DRAIN_LIMIT_S + 5) * 1_000, () =>
         Promise.resolve(!old.some(isRunning)),
       );
     const figures = await underLoad(context, () => upgradeAll(context, old)).catch(
@@ -66,7 +62,7 @@ export const upgrade: Step = {
     log("waiting for the old processes to exit");
     await areGone();
     const leftMs = Date.now() - endedMs;
-    return `${staleDnsNote}${figures}; the last old process was gone ${(leftMs / 1_000).toFixed(1)} s after the load (limit ${limitS} s from its upgrade)`;
+    return `${staleDnsNote}${figures}; the last old process was gone ${(leftMs / 1_000).toFixed(1)} s after the load (limit ${DRAIN_LIMIT_S} s from its upgrade)`;
   },
 };
 

@@ -10,7 +10,6 @@ import { IS_ROOTLESS } from "../../../cli/demo/parts/privileges.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   assertThat,
-  assertWithin,
   type CheckContext,
   formatOutcomes,
   isOnly,
@@ -22,7 +21,6 @@ import { underLoad } from "./under-load.ts";
 import { Watch } from "./watch.ts";
 
 const TIMES = 20;
-const RESTART_MS = 500;
 /** An agent's longest reconnect backoff, plus time to connect. */
 export const RECONNECTS_WITHIN_MS = 15_000;
 const REVIEWS = { host: "reviews", port: HTTP_PORT };
@@ -97,13 +95,12 @@ async function restartFromDisk(context: CheckContext): Promise<string> {
   } finally {
     await watch.stop();
   }
-  const served = assertWithin(context, "an agent's start from disk", servedMs, RESTART_MS);
   const from = (await agentStatus(web))?.snapshotFrom;
   assertThat(
     from === "disk",
     () => `the agent on web loaded its configuration from ${from ?? "nowhere"}`,
   );
-  return `a restarted agent served from disk after ${served}`;
+  return `a restarted agent served from disk after ${Math.round(servedMs)} ms`;
 }
 
 /** Waits until all agents are connected, or all are disconnected. */

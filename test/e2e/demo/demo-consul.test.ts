@@ -9,7 +9,6 @@ import { consulExecutable } from "../../support/server/consul.ts";
 const EXECUTABLE = "dist/meshctl";
 const WITHIN_MS = 240_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
-const SLACK = isFull ? "1" : "3";
 const OUTAGE_SECONDS = isFull ? "60" : "1";
 setDefaultTimeout(WITHIN_MS + 10_000);
 const missing = await missingRequirements();
@@ -17,7 +16,7 @@ if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm
 if (missing.length > 0) console.error(`SKIPPED: ${missing.join(" ")}`);
 
 const run = (env: Record<string, string>, ...more: readonly string[]) =>
-  spawnSync(process.execPath, ["test/demo/main.ts", "--slack", SLACK, ...more], {
+  spawnSync(process.execPath, ["test/demo/main.ts", ...more], {
     encoding: "utf8",
     timeout: WITHIN_MS,
     env: { ...process.env, ...env },

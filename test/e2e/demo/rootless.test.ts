@@ -45,8 +45,7 @@ const demoProcesses = (): readonly string[] =>
 const isFull = process.env["IRONMESH_TIER"] === "full";
 
 test("the check holds without privileges, names the steps that it skips, and leaves nothing behind", () => {
-  // The limits of time are asserted by demo.test.ts.
-  const { status, stdout, stderr } = check("--slack", "10", ...(isFull ? [] : ["--part", "2,5,6"]));
+  const { status, stdout, stderr } = check(...(isFull ? [] : ["--part", "2,5,6"]));
   console.log(stdout, stderr);
   expect(status).toBe(0);
   expect(stdout).toContain("It does not separate local users");
