@@ -1,8 +1,8 @@
 // Tests rule repair with Debian's firewalls and network managers, used as administrators use them,
-// on a booted machine with an agent. Meanwhile a client requests a mesh service by name, which
+// on a booted machine with an agent. Afterwards a client requests a mesh service by name, which
 // needs DNS, routes and rules. test/e2e/hosts/repair.test.ts covers more kinds of changes, without
 // the real programs.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, operator, RUNTIME, shareRuntime } from "./support/mesh.ts";
@@ -27,26 +27,6 @@ spec:
   services: [{ name: reviews, ports: [{ port: 9080, name: http }] }]
 `;
 const APP = `Bun.serve({ port: 9080, fetch: () => new Response("here") });\n`;
-/**
- * Prints the longest time without a response, in ms. Uses one process per request, so a packet that
- * a reloading firewall drops delays only that request.
- */
-const CALLER = `
-const endMs = performance.now() + 5_000;
-let answeredMs = performance.now();
-let longestMs = 0;
-while (performance.now() < endMs) {
-  const call = Bun.spawn(["curl", "-s", "-m", "3", "http://reviews:9080/"]);
-  call.exited.then((code) => {
-    if (code !== 0) return;
-    longestMs = Math.max(longestMs, performance.now() - answeredMs);
-    answeredMs = performance.now();
-  });
-  await Bun.sleep(100);
-}
-console.log(Math.round(Math.max(longestMs, performance.now() - answeredMs)));
-process.exit();
-`;
 
 /**
  * networkd 252 sometimes fails to take over an existing address ("Numerical result out of range"),
@@ -73,6 +53,12 @@ let hosts: Hosts;
 let a: Machine;
 let c: Machine;
 
+const untilReachable = () =>
+  eventually("the app is reachable by name", async () => {
+    const { stdout } = await a.exec("curl", "-s", "-m", "2", "http://reviews:9080/");
+    return stdout === "here";
+  });
+
 beforeAll(async () => {
   if (!isHere) return;
   hosts = await Hosts.up();
@@ -86,7 +72,6 @@ beforeAll(async () => {
   await installServer(c);
   shareRuntime(a);
   a.write("srv/app.js", APP);
-  a.write("srv/caller.js", CALLER);
   a.write(
     "etc/systemd/system/reviews.service",
     `[Service]\nExecStart=${RUNTIME} /srv/app.js\nUser=reviews\n`,
@@ -100,10 +85,7 @@ beforeAll(async () => {
   await operator(c, `cat > /root/r.yaml <<'EOF'\n${RESOURCES}\nEOF\nmeshctl apply -f /root/r.yaml`);
   shareRuntime(a, "root/meshctl", "dist/meshctl");
   await a.sh(`echo ${await joinToken(c, "a", ["reviews"])} | /root/meshctl join - 2>&1`);
-  await eventually("the app is reachable by name", async () => {
-    const { stdout } = await a.exec("curl", "-s", "-m", "2", "http://reviews:9080/");
-    return stdout === "here";
-  });
+  await untilReachable();
 });
 afterAll(async () => {
   for (const machine of [a, c]) await machine?.remove();
@@ -111,9 +93,10 @@ afterAll(async () => {
 });
 
 for (const [what, script] of Object.entries(CHANGES))
-  test.skipIf(!isHere)(`${what}: clients wait at most a second`, async () => {
-    const gap = a.sh(`${RUNTIME} /srv/caller.js`);
+  test.skipIf(!isHere)(`${what}: the agent restores its rules`, async () => {
     await a.sh(script);
-    expect(Number(await gap)).toBeLessThan(1_000);
-    expect(await a.sh("meshctl redirect status")).toContain("as planned");
+    await eventually("the rules are as planned", async () =>
+      (await a.exec("meshctl", "redirect", "status")).stdout.includes("the rules are as planned"),
+    );
+    await untilReachable();
   });

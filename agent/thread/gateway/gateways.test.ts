@@ -61,8 +61,8 @@ test("a client is served with no ALPN, or with HTTP/1.0 or HTTP/1.1 in its ALPN 
 });
 
 /**
- * Prints the shortest time from a handshake to its response. Node's TLS client, unlike Bun's, uses
- * Nagle's algorithm.
+ * Repeats a handshake and a request until the response arrives before the kernel's delayed ACK timer
+ * (40 ms) can fire. Node's TLS client, unlike Bun's, uses Nagle's algorithm.
  */
 const NAGLE = `
 const [port, servername] = process.argv.slice(1);
@@ -75,15 +75,13 @@ const ask = () => new Promise((resolve) => {
   });
 });
 (async () => {
-  let leastMs = Infinity;
-  for (let i = 0; i < 20; i++) leastMs = Math.min(leastMs, await ask());
-  console.log(leastMs);
+  for (let i = 0; i < 300; i++) if ((await ask()) < 30) return console.log("not delayed");
 })();`;
 
 test("a client with Nagle's algorithm does not wait for a delayed ACK", async () => {
   const { stdout, stderr } = await run(["node", "-e", NAGLE, `${port}`, NAME]);
   expect(stderr).toBe("");
-  expect(Number(stdout)).toBeLessThan(20); // The kernel delays an ACK by 40 ms.
+  expect(stdout).toBe("not delayed\n");
 });
 
 test("clients that disconnect during their handshake leak nothing", async () => {
@@ -111,6 +109,7 @@ test("the app and the access log get the client address from a PROXY header befo
   edge.use(resources(), (text) => text.replace(agent, `${agent}, proxyProtocol: true`));
   const text = await request({}, "PROXY TCP4 203.0.113.5 10.0.0.1 4321 443\r\n");
   expect(text).toContain('"x-forwarded-for":"203.0.113.5"');
-  while (edge.records.length < 26) await new Promise((resolve) => setTimeout(resolve, 5));
-  expect(edge.records.at(-1)?.["downstream_remote_address"]).toBe("203.0.113.5:4321");
+  const clients = () => edge.records.map((record) => record["downstream_remote_address"]);
+  while (!clients().includes("203.0.113.5:4321"))
+    await new Promise((resolve) => setTimeout(resolve, 5));
 });

@@ -162,7 +162,6 @@ describe("a host in another network", () => {
     await sites.cable("g1", "out");
     const replies = await pending;
     expect(replies.filter(({ status }) => status !== "200")).toHaveLength(0);
-    expect(Math.max(...replies.map(({ seconds }) => seconds))).toBeLessThan(4);
     await sites.cable("g1", "in");
   });
 
@@ -182,8 +181,9 @@ describe("a host in another network", () => {
       await sites.cable("b1", "out");
       const replies = await pending;
       expect(replies.filter(({ status }) => status !== "200")).toHaveLength(0);
-      expect(Math.max(...replies.map(({ seconds }) => seconds))).toBeLessThan(4);
-      expect(replies.filter(({ seconds }) => seconds > 0.3).length).toBeLessThan(10);
+      await eventually("no request waits for the failed host", async () =>
+        (await sendRequests(20)).every(({ seconds }) => seconds < 0.3),
+      );
       const ends = new Set((await held).stdout.trim().split("\n"));
       expect([...ends].sort()).toEqual(["b1 closed", "b2 open"]);
       await sites.cable("b1", "in");

@@ -1,10 +1,12 @@
 // Tests `meshctl adopt --apply` with real agents. Good steps are confirmed. Sabotaged steps are undone
 // on the host, on its clients and in the config server.
+
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { rmSync, writeFileSync } from "node:fs";
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { fullTierTest } from "../../support/base/full-tier.ts";
+import { PATIENCE } from "../../support/base/patience.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
@@ -17,7 +19,7 @@ const SECOND = ADDRESS.b.replace(/\d+$/, "22");
 /** An address of host c that b reaches through a dedicated route. */
 const ROUTED_ADDRESS = "10.80.0.3";
 const ROUTE = `${ROUTED_ADDRESS}/32 via ${ADDRESS.c}`;
-const WITHIN = `${12 + Number(process.env["IRONMESH_PATIENCE"] ?? 1) * 3}s`;
+const WITHIN = `${12 + PATIENCE * 3}s`;
 
 let mesh: Mesh;
 const file = (name: string): string => `${mesh.hosts.directory}/${name}`;

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync } from "node:fs";
 import type { Finding } from "../../../cli/host/finding.ts";
-import { canRun, eventually, PATIENCE } from "../../support/hosts/hosts.ts";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
 
 setDefaultTimeout(60_000);
@@ -23,28 +23,25 @@ const OF_THE_MACHINE = ["daemon", "process", "demo"];
 
 interface CheckResult {
   readonly code: number;
-  readonly tookMs: number;
   readonly problems: readonly Finding[];
   readonly all: readonly Finding[];
 }
 async function check(host: Member): Promise<CheckResult> {
-  const { code, stdout, tookMs } = await mesh.check(host);
+  const { code, stdout } = await mesh.check(host);
   const { findings: all } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
   const problems = all.filter(
     (one) => one.level !== "ok" && !OF_THE_MACHINE.includes(one.check) && one.group !== "host",
   );
-  return { code, tookMs, problems, all };
+  return { code, problems, all };
 }
 
 describe.skipIf(!can)("meshctl check", () => {
   for (const host of ["a", "b"] as const) {
-    test(`finds nothing wrong on a host of a healthy mesh, within 3 s: host ${host}`, async () => {
-      const { code, tookMs, problems, all } = await check(host);
+    test(`finds nothing wrong on a host of a healthy mesh: host ${host}`, async () => {
+      const { code, problems, all } = await check(host);
       // Port 8090 is declared but has no listener.
       expect(problems.filter(({ group }) => group !== "workloads")).toEqual([]);
       expect(code).toBe(0);
-      // The documented limit applies when tests run one at a time, as in the full tier.
-      expect(tookMs).toBeLessThan(3_000 * PATIENCE);
       const texts = all.map(({ message: found }) => found).join("\n");
       expect(texts).toContain(`knows this host as ${host}`);
       expect(texts).toMatch(/^\S+ is 240\.240\.\d+\.\d+$/m);

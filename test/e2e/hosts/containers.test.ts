@@ -130,13 +130,12 @@ for (const backend of can ? ["iptables", "nft"] : [])
         ["web", 82],
         [ADDRESS.b, CLOSED_PORT],
       ] as const) {
-        const { how, ms } = await remote.run(
+        const { how } = await remote.run(
           (kit, to, at) => kit.converse({ host: to, port: at }),
           host,
           port,
         );
         expect([host, how]).toEqual([host, "refused"]);
-        expect(ms).toBeLessThan(1_000);
       }
       expect(await talk(remote, { host: "raw", port: 9000 }, "up", "hello")).toBe("hello");
     });

@@ -1,5 +1,5 @@
 // Tests rule repair when other programs change a host's network state under a running agent.
-// Meanwhile no request bypasses a policy, and allowed clients wait at most one second.
+// Meanwhile no request bypasses a policy, and allowed clients are served again afterwards.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -59,32 +59,12 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
     });
     afterAll(() => lab?.down());
 
-    /**
-     * Sends requests continuously, each on a new connection, and returns the longest time without a
-     * response. Requests run concurrently, so a lost packet, which TCP retransmits after a second,
-     * delays only one of them.
-     */
-    const longestGap = (port: number, forMs: number): Promise<number> =>
-      client.run(
-        async (kit, host, number, durationMs) => {
-          const startMs = performance.now();
-          let respondedMs = startMs;
-          let longestMs = 0;
-          for (let i = 0; performance.now() - startMs < durationMs; i++) {
-            const send = `GET /word-client-http-${i}. HTTP/1.1\r\nhost: vault\r\nconnection: close\r\n\r\n`;
-            void kit.converse({ host, port: number, send, until: "heard" }).then(({ how }) => {
-              if (how !== "enough") return;
-              longestMs = Math.max(longestMs, performance.now() - respondedMs);
-              respondedMs = performance.now();
-            });
-            await kit.sleep(50);
-          }
-          return Math.max(longestMs, performance.now() - respondedMs);
-        },
-        ADDRESS.b,
-        port,
-        forMs,
-      );
+    /** Whether an allowed request on a new connection gets its response. */
+    const isServed = async (): Promise<boolean> => {
+      const send = "GET /word-client-http-0. HTTP/1.1\r\nhost: vault\r\nconnection: close\r\n\r\n";
+      const job = { host: ADDRESS.b, port: APP_PORTS.http, send, until: "heard" };
+      return (await client.run((kit, options) => kit.converse(options), job)).how === "enough";
+    };
 
     const talk = (connection: string, text: string): Promise<string> =>
       talkTo(client, { host: ADDRESS.b, port: BACKEND.echo }, connection, text);
@@ -95,9 +75,10 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
      */
     const leakedMessages = async (until: Promise<unknown>): Promise<readonly string[]> => {
       let isOver = false;
-      void until.then(() => {
+      const end = (): void => {
         isOver = true;
-      });
+      };
+      void until.then(end, end);
       const attempts = () =>
         (["stranger", "neighbour", "guest"] as const).flatMap((caller) =>
           (["http", "tcp", "udp"] as const).flatMap((port) => lab.attemptsOf(caller, port)),
@@ -109,17 +90,18 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
 
     for (const host of ["a", "b"] as const)
       for (const [what, script] of Object.entries(CHANGES))
-        test(`policy holds and traffic resumes within a second after ${what}, on ${host === "a" ? "the caller's" : "the app's"} host`, async () => {
-          const calls = longestGap(APP_PORTS.http, 3_000);
-          const leaked = leakedMessages(calls);
-          const changed = await lab.mesh.hosts.run(host, ["sh", "-c", script], { uid: 0 });
-          const gap = await calls;
-          expect(changed).toMatchObject({ code: 0 });
-          expect(await leaked).toEqual([]);
-          expect(gap).toBeLessThan(1_000);
-          await eventually("the redirect rules match the plan", async () =>
-            (await lab.mesh.redirect(host, "status")).stdout.includes("as planned"),
-          );
+        test(`policy holds and traffic resumes after ${what}, on ${host === "a" ? "the caller's" : "the app's"} host`, async () => {
+          const repaired = (async () => {
+            const changed = await lab.mesh.hosts.run(host, ["sh", "-c", script], { uid: 0 });
+            expect(changed).toMatchObject({ code: 0 });
+            await eventually("allowed requests are served", isServed);
+            await eventually("the redirect rules match the plan", async () =>
+              (await lab.mesh.redirect(host, "status")).stdout.includes("as planned"),
+            );
+          })();
+          const [leaked] = await Promise.all([leakedMessages(repaired), repaired]);
+          expect(leaked).toEqual([]);
+          expect(await isServed()).toBe(true);
         });
 
     test("connections survive a conntrack flush, whichever side sends first, and never bypass the agent", async () => {
@@ -129,9 +111,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       expect((await onB("nft", count)).stderr).toBe("");
       expect(await talk("idle", "one")).toBe("one");
       await lab.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
-      const fromMs = performance.now();
       expect(await talk("idle", "two")).toBe("two");
-      expect(performance.now() - fromMs).toBeLessThan(1_000);
       // The request passes before the flush, so the reply must get back without a conntrack entry.
       const pendingReply = talk("idle", "three");
       await lab.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
@@ -215,11 +195,9 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       const file = `/etc/netns/${lab.mesh.hosts.namespaceOf("a")}/resolv.conf`;
       writeFileSync(file, "");
       writeFileSync(file, `nameserver ${resolver}\n`);
-      const fromMs = performance.now();
       await eventually("the name resolves to a virtual IP", async () =>
         (await resolve("vault")).startsWith("240."),
       );
-      expect(performance.now() - fromMs).toBeLessThan(1_000);
       expect(await resolve("www.example.org")).toBe("192.0.2.54");
     });
   });

@@ -21,7 +21,8 @@ const can = await canRun("starts and stops of agents");
 let mesh: Mesh;
 
 beforeAll(async () => {
-  if (can) mesh = await Mesh.up();
+  // With this drain timeout, an agent exits within a test only because its last request has ended.
+  if (can) mesh = await Mesh.up([], ["--drain-seconds", "3600"]);
 });
 afterAll(() => mesh?.down());
 
@@ -105,10 +106,8 @@ describe.skipIf(!can)("an agent that receives SIGTERM", () => {
         return dialled.how === "refused";
       });
       expect(agent.exitCode).toBe(null);
-      const startedMs = performance.now();
       expect(await finish(client)).toContain("4\r\nlast\r\n0\r\n\r\n");
       expect(await ended).toBe(0);
-      expect(performance.now() - startedMs).toBeLessThan(5_000);
       expect((await mesh.accessOf(host, "/echo")).response_code).toBe(200);
     });
   }

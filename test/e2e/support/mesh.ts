@@ -248,15 +248,13 @@ export class Mesh {
 
   /**
    * Runs `meshctl check` as root on that host, with only the agent's paths as options. Retries if a
-   * probe times out on a busy machine. Returns the last run, with its duration in `tookMs`.
+   * probe times out on a busy machine. Returns the last run.
    */
   async check(host: Member) {
     const command = [...this.#meshctl, "check", "-o", "json", ...this.#filesOf(host)];
     for (let runs = 1; ; runs++) {
-      const begunMs = performance.now();
       const ran = await this.hosts.run(host, command, { uid: 0 });
-      if (runs === CHECK_RUNS_MAX || !RAN_OUT_OF_TIME.test(ran.stdout))
-        return { ...ran, tookMs: performance.now() - begunMs };
+      if (runs === CHECK_RUNS_MAX || !RAN_OUT_OF_TIME.test(ran.stdout)) return ran;
     }
   }
 

@@ -8,6 +8,7 @@ import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
 import { hostRunner, type Runner } from "../../../agent/os/process/exec.ts";
 import type { GuardOwnerConfig } from "../../../agent/redirect/guard/owner-process.ts";
+import { PATIENCE } from "../../support/base/patience.ts";
 import { PublicDir } from "../../support/base/public-dir.ts";
 import { NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 
@@ -347,7 +348,7 @@ export async function eventually(
   claim: () => Promise<boolean> | boolean,
   withinMs: number,
 ): Promise<boolean> {
-  const untilMs = performance.now() + withinMs;
+  const untilMs = performance.now() + withinMs * PATIENCE;
   for (;;) {
     if (await claim()) return true;
     if (performance.now() > untilMs) return false;

@@ -15,6 +15,7 @@ import {
 } from "node:fs";
 import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
 import { type Finished, run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { PATIENCE } from "../base/patience.ts";
 import { PublicDir } from "../base/public-dir.ts";
 import { NEEDS_PRIVILEGES } from "../base/skip.ts";
 import { Remote } from "./remote.ts";
@@ -225,9 +226,6 @@ export function removeLeftovers(): void {
   for (const [name, pid] of listed.matchAll(/^im-e2e-(\d+)-\d+-[a-z]\d?(?:-box\d?)?$/gm))
     if (!existsSync(`/proc/${pid}`)) removeNamespace(name);
 }
-
-/** A factor for time limits, where programs run more slowly: beside other tests, or under another runtime. */
-export const PATIENCE = Number(process.env["IRONMESH_PATIENCE"] ?? 1);
 
 export async function eventually<T>(
   what: string,

@@ -22,9 +22,10 @@ export async function callsOf(
   url: string,
   act: () => Promise<void>,
   more = "",
+  resolverOptions = "",
 ): Promise<Calls> {
   await machine.sh(
-    `rm -f /tmp/stop; systemd-run -q --uid=productpage --unit=calls bash -c "${callsWith(url, more).replaceAll("$", "\\$").replaceAll('"', '\\"')}"`,
+    `rm -f /tmp/stop; systemd-run -q --uid=productpage --unit=calls -E 'RES_OPTIONS=${resolverOptions}' bash -c "${callsWith(url, more).replaceAll("$", "\\$").replaceAll('"', '\\"')}"`,
   );
   const count = async (): Promise<number> =>
     Number(await machine.sh("grep -c . /tmp/calls || true"));

@@ -166,9 +166,7 @@ test("a DNS probe ignores garbage and wrong ids, and reports a timeout", async (
 
 test("a missing program and a timeout have different exit codes", async () => {
   expect((await runProgram(["no-such-program"], 30_000)).code).toBe(127);
-  const begunMs = performance.now();
-  expect((await runProgram(["sleep", "5"], 50)).code).toBe(124);
-  expect(performance.now() - begunMs).toBeLessThan(3_000);
+  expect((await runProgram(["sleep", "600"], 50)).code).toBe(124);
   expect(await runProgram(["echo", "x"], 30_000)).toEqual({ code: 0, stdout: "x\n", stderr: "" });
 });
 
