@@ -68,6 +68,7 @@ import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
 import type { ConsulAccess } from "./store/open-consul.ts";
 import { openEmbeddedStore } from "./store/open-embedded.ts";
+import { Receipts } from "./store/rollback.ts";
 import type { Store } from "./store/store.ts";
 import { EdgeHistory } from "./traffic/edge-history.ts";
 import { MeshTraffic } from "./traffic/mesh-traffic.ts";
@@ -189,7 +190,13 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     let gossip: GossipSession | undefined;
     const vault = new Vault(issuer.vaultKey);
     let rollouts: RolloutController | undefined;
+    const receipts = new Receipts(issuer.storeSealKey);
     const hub: Hub = new Hub({
+      receiptFor: (position) => receipts.issue(position),
+      onReceipt: (receipt) => {
+        const position = receipts.open(receipt);
+        if (position !== undefined) void store.expectAtLeast(position);
+      },
       signer,
       meter,
       clock,
@@ -313,11 +320,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       onResponse: (route, status) => meter.onResponse(route, status),
       servers: () => presence.urls,
       otherServers: () => presence.others,
-      isReady: () => presence.isReady,
+      storeFailure: () => presence.storeFailure,
       members: () => gossip?.members ?? [],
       rollouts: () => rollouts?.views() ?? [],
       flappingAddress: (host) => addresses?.flappingAddress(host),
-      sources: (state) => sources.statuses(state),
+      sources: (state) => sources.statuses(state, catalogLink?.rejections()),
       isElsewhere,
       absent,
       returnGraceMs,
@@ -397,7 +404,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         userSessions,
         limits,
         localSha256: localAccess.sha256,
-        isReady: () => presence.isReady,
+        isReady: () => presence.storeFailure === undefined,
       }),
     );
     const sessionFacts = {

@@ -140,7 +140,7 @@ tests:
         alertname: IronmeshStoreUnreachable
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "The config server cannot reach Consul, so it stores no changes." }
+            exp_annotations: { summary: "The config server stores no changes. Consul is unreachable, or the store was rolled back." }
       - eval_time: 10m
         alertname: IronmeshConnectionsNearLimit
         exp_alerts:

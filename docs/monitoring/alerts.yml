@@ -108,7 +108,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: The config server cannot reach Consul, so it stores no changes.
+          summary: The config server stores no changes. Consul is unreachable, or the store was rolled back.
       - alert: IronmeshAuthorityExpiring
         expr: |
           citadel_server_root_cert_expiry_timestamp - time() < 180 * 86400

@@ -74,7 +74,7 @@ afterAll(() => consul.stop());
 
 test("a token that loses its read permission gets an empty list, which removes no service", async () => {
   const token = await consul.tokenFor("mesh", RULES);
-  const client = new ConsulClient({ url: consul.url, token });
+  const client = new ConsulClient({ url: consul.url, credentials: () => ({ token }) });
   const api = new ConsulCatalogApi(client);
   let known: readonly DiscoveredService[] = [];
   let warnings: string[] = [];

@@ -1,6 +1,7 @@
-// Discovers services from Consul's catalog. Three kinds of results are distrusted:
+// Discovers services from Consul's catalog. These results are distrusted:
 // - A read fails, or Consul's own service is missing (a token without read access gets 200 and a
 //   filtered list). Nothing changes.
+// - One service cannot be read. It keeps its last instances, and blocks no other service.
 // - A service has no healthy instance. Its last instances stay, since clients fail either way. It
 //   is removed once Consul has not listed it for FORGET_AFTER_MS.
 // - An instance has a host-local address such as loopback. It is dropped, or a registration could
@@ -10,7 +11,7 @@ import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/oper
 import type { Log } from "../../agent/base/log.ts";
 import { Serial } from "../../agent/base/serial.ts";
 import type { ConsulCatalogApi, Instance } from "../consul/catalog-api.ts";
-import type { Blocking, ConsulFailure, Indexed } from "../consul/client.ts";
+import { type Blocking, ConsulFailure, type Indexed } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
 import { advertisableAddress } from "./addresses.ts";
 
@@ -36,8 +37,8 @@ export interface DiscoveryDeps extends WatchDeps {
   readonly log: Log;
   /** The discovered services that are currently stored. */
   known(): Promise<readonly DiscoveredService[]>;
-  /** Stores the difference between `found` and the known services. */
-  discover(found: readonly DiscoveredService[]): Promise<void>;
+  /** Stores the difference between `found` and the known services. `notes` name unreadable ones. */
+  discover(found: readonly DiscoveredService[], notes: readonly string[]): Promise<void>;
   /** Called for each failed read. Discovery continues. */
   onFailure?(cause: Error): void;
 }
@@ -101,18 +102,31 @@ class Discovery {
         portConflicts: DISCOVERED_SERVICES_MAX,
       });
     const seen = new Map<string, DiscoveredService>();
-    await forEachConcurrently(wanted.slice(0, DISCOVERED_SERVICES_MAX), async (name) => {
-      const instances = (await api.instances(name)).filter(
-        ({ meta }) => meta[MESH_META_KEY] === undefined,
-      );
-      // A service with only our own registrations is not a discovered service.
-      if (instances.length > 0) seen.set(name, serviceOf(name, instances));
-    });
     const before = new Map((await this.#deps.known()).map((one) => [one.name, one]));
-    await this.#deps.discover(mergeDiscovered(before, seen, this.#missingSinceMs, clock.nowMs()));
+    const notes: string[] = [];
+    await forEachConcurrently(wanted.slice(0, DISCOVERED_SERVICES_MAX), async (name) => {
+      const service = await readService(api, name).catch((cause: unknown) => {
+        if (!(cause instanceof ConsulFailure && cause.is !== "unreachable")) throw cause;
+        notes.push(`service ${name} keeps its last instances: ${cause.message}`);
+        return before.get(name);
+      });
+      if (service !== undefined) seen.set(name, service);
+    });
+    await this.#deps.discover(
+      mergeDiscovered(before, seen, this.#missingSinceMs, clock.nowMs()),
+      notes,
+    );
     if (this.#lastError !== undefined) log.info("reading services from Consul works again");
     this.#lastError = undefined;
   }
+}
+
+/** Undefined: the service has only the mesh's own registrations. */
+async function readService(api: ConsulCatalogApi, name: string) {
+  const instances = (await api.instances(name)).filter(
+    ({ meta }) => meta[MESH_META_KEY] === undefined,
+  );
+  return instances.length === 0 ? undefined : serviceOf(name, instances);
 }
 
 /**

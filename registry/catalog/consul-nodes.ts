@@ -1,6 +1,6 @@
 // Reconciles the mesh's nodes in Consul's catalog against a cache of what the publishing server
 // last read or wrote. Each write is an entry in Consul's Raft log, so only differences are written,
-// even after a restart or failover.
+// even after a restart or failover. An item that Consul rejects never blocks the others.
 import { canonicalJson } from "../../agent/api/resource.ts";
 import type {
   CheckRegistration,
@@ -8,6 +8,7 @@ import type {
   NodeRegistration,
   ServiceRegistration,
 } from "../consul/catalog-api.ts";
+import { ConsulFailure } from "../consul/client.ts";
 import { MESH_META_KEY } from "./consul-discovery.ts";
 
 export const CHECK_ID = "ironmesh-agent";
@@ -32,10 +33,12 @@ type Api = Pick<
   "nodes" | "statusesOf" | "servicesOn" | "register" | "deregister"
 >;
 
-/** Methods reject with ConsulFailure. Call forget() after a failure. */
+/** Methods reject with ConsulFailure if Consul does not respond. Call forget() then. */
 export class ConsulNodes {
   readonly #api: Api;
   #cached = new Map<string, CachedNode>();
+  /** The message for each rejected write, by node and service id. write() skips them. */
+  readonly #rejected = new Map<string, string>();
 
   constructor(api: Api) {
     this.#api = api;
@@ -43,11 +46,37 @@ export class ConsulNodes {
 
   /** True once write() has read the services of all nodes in the last comparison. */
   get isCompared(): boolean {
-    return [...this.#cached.values()].every(({ services }) => services !== undefined);
+    return [...this.#cached].every(
+      ([name, { services }]) => services !== undefined || this.#rejected.has(name),
+    );
   }
 
   forget(): void {
     this.#cached.clear();
+    this.#rejected.clear();
+  }
+
+  /** One message for each node and service that Consul has rejected, sorted. */
+  get rejections(): readonly string[] {
+    return [...new Set(this.#rejected.values())].sort();
+  }
+
+  /** Makes the next write() try the rejected items again. */
+  retryRejected(): void {
+    this.#rejected.clear();
+  }
+
+  /** Runs one item's write. False: Consul has rejected it, now or earlier. */
+  async #attempt(key: string, item: string, write: () => Promise<void>): Promise<boolean> {
+    if (this.#rejected.has(key)) return false;
+    try {
+      await write();
+      return true;
+    } catch (cause) {
+      if (!(cause instanceof ConsulFailure && cause.hasResponse)) throw cause;
+      this.#rejected.set(key, `cannot publish ${item}: ${cause.message}; ${cause.hint}`);
+      return false;
+    }
   }
 
   /** Reads the mesh's nodes and their checks, and returns their number. write() reads their services. */
@@ -77,11 +106,11 @@ export class ConsulNodes {
     for (const name of new Set([...this.#cached.keys(), ...desired.keys()])) {
       if (!hasTime()) return false;
       const desiredNode = desired.get(name);
-      if (desiredNode !== undefined) await this.#writeNode(desiredNode, keepsPassing);
-      else {
+      await this.#attempt(name, `node ${name}`, async () => {
+        if (desiredNode !== undefined) return await this.#writeNode(desiredNode, keepsPassing);
         await this.#api.deregister(name);
         this.#cached.delete(name);
-      }
+      });
     }
     return true;
   }
@@ -104,15 +133,26 @@ export class ConsulNodes {
     cached.services ??= new Map(
       (await api.servicesOn(node.node)).map((one) => [one.id, canonicalJson(one)]),
     );
-    for (const id of cached.services.keys()) {
-      if (services.has(id)) continue;
-      await api.deregister(node.node, id);
-      cached.services.delete(id);
+    await this.#writeServices(node, services, cached.services);
+  }
+
+  async #writeServices(
+    node: NodeRegistration,
+    desired: DesiredNode["services"],
+    cached: Map<string, string>,
+  ): Promise<void> {
+    for (const id of cached.keys()) {
+      if (desired.has(id)) continue;
+      const deregister = () => this.#api.deregister(node.node, id);
+      if (await this.#attempt(`${node.node} ${id}`, `the removal of ${id}`, deregister))
+        cached.delete(id);
     }
-    for (const [id, service] of services) {
-      const described = canonicalJson(service);
-      if (cached.services.get(id) !== described) await api.register(node, { service });
-      cached.services.set(id, described);
+    for (const [id, service] of desired) {
+      const text = canonicalJson(service);
+      if (cached.get(id) === text) continue;
+      const register = () => this.#api.register(node, { service });
+      if (await this.#attempt(`${node.node} ${id}`, `service ${service.service}`, register))
+        cached.set(id, text);
     }
   }
 }

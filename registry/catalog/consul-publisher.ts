@@ -28,11 +28,15 @@ const COMPARE_EVERY_MS = 60_000;
  * iteration continues.
  */
 const WRITE_SLICE_MS = 2_000;
+/** Interval at which rejected items are tried again. */
+const RETRY_EVERY_MS = 10_000;
 /** After a server is lost, its hosts have this long to reach another before their check fails. */
 const FAILOVER_GRACE_MS = 15_000;
 /** Consul's own limits for meta. */
 const META_VALUE_CHARS_MAX = 512;
 const META_LABELS_MAX = 32;
+/** Limit on the rejections in the log and the status. */
+const REJECTIONS_MAX = 20;
 const NODE_PREFIX = "ironmesh-";
 
 export interface PublisherDeps extends WatchDeps {
@@ -64,6 +68,9 @@ export class ConsulPublisher {
   /** Fingerprint of the inputs of the last complete write. */
   #writtenFor = "";
   #lastError: string | undefined;
+  #retriedAtMs = Number.NEGATIVE_INFINITY;
+  /** The items that Consul rejected in the last complete write. */
+  rejections: readonly string[] = [];
   #timer: Timer | undefined;
   #isStopped = false;
   #iteration: Promise<void> = Promise.resolve();
@@ -134,11 +141,24 @@ export class ConsulPublisher {
     }
     const keepsPassing = clock.nowMs() < this.#graceUntilMs;
     const fingerprint = `${version()} ${keepsPassing} ${[...seen].sort().join()}`;
-    if (fingerprint === this.#writtenFor) return;
+    const isRetryDue =
+      this.rejections.length > 0 && clock.nowMs() - this.#retriedAtMs >= RETRY_EVERY_MS;
+    if (isRetryDue && this.#writtenFor !== "") {
+      this.#nodes.retryRejected();
+      this.#retriedAtMs = clock.nowMs();
+    } else if (fingerprint === this.#writtenFor) return;
     const desired = desiredNodes(this.#deps, seen, await known());
     const untilMs = clock.nowMs() + WRITE_SLICE_MS;
     const isDone = await this.#nodes.write(desired, keepsPassing, () => clock.nowMs() < untilMs);
     this.#writtenFor = isDone ? fingerprint : "";
+    if (isDone) this.#reportRejections();
+  }
+
+  #reportRejections(): void {
+    const before = new Set(this.rejections);
+    this.rejections = this.#nodes.rejections.slice(0, REJECTIONS_MAX);
+    for (const cause of this.rejections)
+      if (!before.has(cause)) this.#deps.log.warn("Consul rejected a catalog entry", { cause });
   }
 
   #startGrace(): void {
@@ -148,6 +168,7 @@ export class ConsulPublisher {
   /** Drops the cached Consul state, which may be stale. */
   #forget(): void {
     this.#nodes.forget();
+    this.rejections = [];
     this.#writtenFor = "";
     this.#comparedAtMs = Number.NEGATIVE_INFINITY;
   }

@@ -5,6 +5,8 @@ import type { ConsulClient } from "../consul/client.ts";
 import { ConsulPublisher, type PublisherDeps } from "./consul-publisher.ts";
 
 export interface ConsulCatalogLink extends Pick<ConsulPublisher, "seenByOthers"> {
+  /** Messages about the items that Consul rejects. Only the publishing server has any. */
+  rejections(): readonly string[];
   end(): Promise<void>;
 }
 
@@ -21,5 +23,9 @@ export function publishToConsul(
     api: new ConsulCatalogApi(deps.consul),
   });
   publisher.start();
-  return { seenByOthers: () => publisher.seenByOthers(), end: () => publisher.stop() };
+  return {
+    seenByOthers: () => publisher.seenByOthers(),
+    rejections: () => publisher.rejections,
+    end: () => publisher.stop(),
+  };
 }

@@ -1,10 +1,14 @@
 // Tests the Consul client against a real Consul with ACLs and TLS.
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createCsr, createRoot, issueCertificate, readCsr } from "../../agent/pki/x509.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
+import { CHECK_ID, ConsulNodes, type DesiredNode } from "../catalog/consul-nodes.ts";
+import { openConsulClient } from "../store/open-consul.ts";
+import { ConsulCatalogApi } from "./catalog-api.ts";
 import { Cancel, ConsulClient, ConsulFailure, parseConsulUrl } from "./client.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-consul-client-"));
@@ -34,7 +38,8 @@ afterAll(async () => {
   rmSync(directory, { recursive: true });
 });
 
-const as = (token?: string) => new ConsulClient({ url: consul.url, token });
+const as = (token?: string) =>
+  new ConsulClient({ url: consul.url, credentials: () => ({ token }) });
 const failureOf = async (work: Promise<unknown>): Promise<ConsulFailure> => {
   const cause = await work.then(
     () => new Error("it did not fail"),
@@ -47,17 +52,72 @@ const failureOf = async (work: Promise<unknown>): Promise<ConsulFailure> => {
 test("HTTPS is verified against the given CA, and nothing is sent to an untrusted server", async () => {
   const token = consul.managementToken;
   const url = consul.httpsUrl;
-  const trusting = new ConsulClient({ url, token, caPem: rootPem });
+  const trusting = new ConsulClient({ url, credentials: () => ({ token, caPem: rootPem }) });
   await trusting.putKey("tls/a", "1");
   expect((await trusting.getKey("tls/a")).value?.value).toBe("1");
   for (const caPem of [otherRootPem, undefined]) {
-    const distrusting = new ConsulClient({ url, token, caPem });
+    const distrusting = new ConsulClient({ url, credentials: () => ({ token, caPem }) });
     const failure = await failureOf(distrusting.putKey("tls/b", "1"));
     expect(failure.is).toBe("unreachable");
     distrusting.close();
   }
   expect((await trusting.getKey("tls/b")).value).toBeUndefined();
   trusting.close();
+});
+
+test("replaced token and CA files take effect without a restart", async () => {
+  const [tokenFile, caFile] = [join(directory, "token"), join(directory, "ca")];
+  writeFileSync(tokenFile, "00000000-1111-2222-3333-444444444444", { mode: 0o600 });
+  writeFileSync(caFile, otherRootPem);
+  const client = openConsulClient({ url: consul.httpsUrl, tokenFile, caFile });
+  expect((await failureOf(client.putKey("rotated", "1"))).is).toBe("unreachable");
+  writeFileSync(caFile, rootPem);
+  expect((await failureOf(client.putKey("rotated", "1"))).message).toContain("lacks permission");
+  writeFileSync(tokenFile, "");
+  expect((await failureOf(client.getKey("rotated"))).message).toContain(
+    `${tokenFile} must contain`,
+  );
+  writeFileSync(tokenFile, consul.managementToken ?? "");
+  await client.putKey("rotated", "1");
+  client.close();
+});
+
+test("a service or node that the token may not write blocks no other, is named, and is retried", async () => {
+  const rules = (
+    more: string,
+  ) => `node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }
+    node "good" { policy = "write" } service "allowed" { policy = "write" } ${more}`;
+  let token = await consul.tokenFor("partial", rules(""));
+  const client = new ConsulClient({ url: consul.url, credentials: () => ({ token }) });
+  const api = new ConsulCatalogApi(client);
+  const nodes = new ConsulNodes(api);
+  const nodeWith = (node: string, ...names: string[]): [string, DesiredNode] => [
+    node,
+    {
+      node: { node, address: "10.0.0.1", nodeMeta: { ironmesh: "1" } },
+      check: { checkId: CHECK_ID, name: "agent", status: "passing", output: "" },
+      services: new Map(
+        names.map((id) => [
+          id,
+          { id, service: id, address: "10.0.0.1", port: 80, tags: [], meta: {} },
+        ]),
+      ),
+    },
+  ];
+  const desired = new Map([nodeWith("bad", "allowed"), nodeWith("good", "denied", "allowed")]);
+  const published = async () => (await api.servicesOn("good")).map(({ service }) => service).sort();
+  expect(await nodes.write(desired, false, () => true)).toBe(true);
+  expect(await published()).toEqual(["allowed"]);
+  expect(nodes.rejections).toEqual([
+    expect.stringMatching(/^cannot publish node bad: .*lacks permission/),
+    expect.stringMatching(/^cannot publish service denied: .*lacks permission/),
+  ]);
+  token = await consul.tokenFor("wider", rules('service "denied" { policy = "write" }'));
+  nodes.retryRejected();
+  await nodes.write(desired, false, () => true);
+  expect(await published()).toEqual(["allowed", "denied"]);
+  expect(nodes.rejections).toHaveLength(1);
+  client.close();
 });
 
 test("a token without permission fails as denied, and appears in no message", async () => {

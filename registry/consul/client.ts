@@ -6,6 +6,7 @@ import { EventEmitter } from "node:events";
 import { Agent as HttpAgent } from "node:http";
 import { Agent as HttpsAgent } from "node:https";
 import Consul from "consul";
+import { messageOf } from "../../agent/base/errors.ts";
 
 /**
  * A Consul server without a leader stalls a request for 7 s, then returns 500. This timeout fires
@@ -19,12 +20,17 @@ const BLOCKING_TIMEOUT_MS = BLOCKING_WAIT_MS * (1 + 1 / 16) + REQUEST_TIMEOUT_MS
 export const TRANSACTION_OPERATIONS_MAX = 64;
 const SOCKETS_MAX = 64;
 
-export interface ConsulConfig {
-  /** `http://HOST:PORT` or `https://HOST:PORT`. */
-  readonly url: string;
+export interface ConsulCredentials {
   readonly token?: string | undefined;
   /** PEM; default: the runtime's roots. */
   readonly caPem?: string | undefined;
+}
+
+export interface ConsulConfig {
+  /** `http://HOST:PORT` or `https://HOST:PORT`. */
+  readonly url: string;
+  /** Called for each request, so that rotation needs no restart. If it throws, the request fails. */
+  credentials?(): ConsulCredentials;
 }
 
 /**
@@ -38,11 +44,14 @@ export class ConsulFailure extends Error {
   readonly is: "unreachable" | "refused" | "unexpected";
   /** A hint for the operator. */
   readonly hint: string;
+  /** Consul responded, so other requests may still succeed. */
+  readonly hasResponse: boolean;
 
-  constructor(is: ConsulFailure["is"], message: string, hint: string) {
+  constructor(is: ConsulFailure["is"], message: string, hint: string, hasResponse = true) {
     super(message);
     this.is = is;
     this.hint = hint;
+    this.hasResponse = hasResponse;
   }
 }
 
@@ -94,43 +103,68 @@ interface WireResponse {
 export class ConsulClient {
   /** The configured URL, for messages. It contains no secret. */
   readonly url: string;
-  readonly #consul: Consul;
-  readonly #agent: HttpAgent | HttpsAgent;
+  readonly #credentials: () => ConsulCredentials;
+  #current: { readonly credentials: ConsulCredentials; readonly consul: Consul };
+  /** The connection pool of each CA. Requests in progress keep using an earlier one. */
+  readonly #agents = new Map<string | undefined, HttpAgent>();
 
-  constructor({ url, token, caPem }: ConsulConfig) {
-    const { hostname, port, protocol } = parseConsulUrl(url);
+  /** Throws if the URL is invalid, or if `credentials` throws. */
+  constructor({ url, credentials = () => ({}) }: ConsulConfig) {
     this.url = url;
+    this.#credentials = credentials;
+    this.#current = this.#connect(credentials());
+  }
+
+  #connect(credentials: ConsulCredentials) {
+    const { hostname, port, protocol } = parseConsulUrl(this.url);
+    const { token, caPem } = credentials;
     const secure = protocol === "https:";
-    const pool = { keepAlive: true, maxSockets: SOCKETS_MAX };
-    this.#agent = secure
-      ? new HttpsAgent({ ...pool, ...(caPem === undefined ? {} : { ca: caPem }) })
-      : new HttpAgent(pool);
-    this.#consul = new Consul({
-      host: hostname,
-      port,
-      secure,
-      agent: this.#agent,
-      ...(token === undefined ? {} : { defaults: { token } }),
-      ...(secure && caPem !== undefined ? { ca: caPem } : {}),
-    });
+    const ca = secure && caPem !== undefined ? { ca: caPem } : {};
+    const pool = { keepAlive: true, maxSockets: SOCKETS_MAX, ...ca };
+    const agent = this.#agents.get(caPem) ?? new (secure ? HttpsAgent : HttpAgent)(pool);
+    this.#agents.set(caPem, agent);
+    const defaults = token === undefined ? {} : { defaults: { token } };
+    return {
+      credentials,
+      consul: new Consul({ host: hostname, port, secure, agent, ...defaults, ...ca }),
+    };
+  }
+
+  /** The package's client for the current credentials. Throws ConsulFailure. */
+  get #consul(): Consul {
+    try {
+      const [now, before] = [this.#credentials(), this.#current.credentials];
+      if (now.token !== before.token || now.caPem !== before.caPem)
+        this.#current = this.#connect(now);
+      return this.#current.consul;
+    } catch (cause) {
+      const message = `cannot read the credentials for Consul at ${this.url}: ${messageOf(cause)}`;
+      throw new ConsulFailure("refused", message, "repair the file; no restart is needed", false);
+    }
   }
 
   /**
    * Reads one key. With `blocking`, waits until the key changes past that index, or for
    * BLOCKING_WAIT_MS.
    */
-  getKey(key: string, blocking?: Blocking): Promise<Indexed<Entry | undefined>> {
+  async getKey(key: string, blocking?: Blocking): Promise<Indexed<Entry | undefined>> {
     const { kv } = this.#consul;
-    return this.#indexed("read", kv.get.bind(kv) as unknown as Call, { key }, blocking, entryOf);
+    return await this.#indexed(
+      "read",
+      kv.get.bind(kv) as unknown as Call,
+      { key },
+      blocking,
+      entryOf,
+    );
   }
 
   /**
    * Reads every entry under a prefix. Consul silently omits entries that the token may not read.
    */
-  getBelow(key: string, blocking?: Blocking): Promise<Indexed<readonly Entry[]>> {
+  async getBelow(key: string, blocking?: Blocking): Promise<Indexed<readonly Entry[]>> {
     const { kv } = this.#consul;
     const options = { key, recurse: true };
-    return this.#indexed(
+    return await this.#indexed(
       "read",
       kv.get.bind(kv) as unknown as Call,
       options,
@@ -256,29 +290,29 @@ export class ConsulClient {
   }
 
   close(): void {
-    this.#agent.destroy();
+    for (const agent of this.#agents.values()) agent.destroy();
   }
 
   /** Runs any other call of the package, with this client's timeout and failure mapping. */
-  execute(what: string, pick: (consul: Consul) => Call, options: Options): Promise<unknown> {
-    return this.#plain(what, pick(this.#consul), options);
+  async execute(what: string, pick: (consul: Consul) => Call, options: Options): Promise<unknown> {
+    return await this.#plain(what, pick(this.#consul), options);
   }
 
   /** Like execute(), for reads, which may be blocking queries. */
-  query<T>(
+  async query<T>(
     what: string,
     pick: (consul: Consul) => Call,
     options: Options,
     { read, blocking }: { read(body: unknown): T; readonly blocking?: Blocking },
   ): Promise<Indexed<T>> {
-    return this.#indexed(what, pick(this.#consul), options, blocking, read);
+    return await this.#indexed(what, pick(this.#consul), options, blocking, read);
   }
 
-  #transaction(body: readonly unknown[]): Promise<unknown> {
+  async #transaction(body: readonly unknown[]): Promise<unknown> {
     const { transaction } = this.#consul;
     type Create = (list: readonly unknown[], options: Options) => Promise<unknown>;
     const create = transaction.create.bind(transaction) as unknown as Create;
-    return create(body, { timeout: REQUEST_TIMEOUT_MS });
+    return await create(body, { timeout: REQUEST_TIMEOUT_MS });
   }
 
   async #plain(what: string, call: Call, options: Options): Promise<unknown> {
@@ -325,6 +359,7 @@ export class ConsulClient {
         "unreachable",
         `${at} cannot be reached or has no leader (${why})`,
         "start Consul, or repair the network to it; the mesh's traffic is unaffected",
+        status !== undefined,
       );
     }
     if (status === 401 || status === 403 || errorsOf(cause).some((e) => /denied/i.test(e))) {

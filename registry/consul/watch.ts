@@ -45,6 +45,11 @@ class Watch<T> {
   readonly #deps: WatchDeps;
   readonly #backoff: Backoff;
   #index = 0;
+  /**
+   * A snapshot restore ends a blocking query with the earlier value and an unchanged index. So a
+   * query without a change is followed by one that does not block.
+   */
+  #isRecheckDue = false;
   #isStopped = false;
   #cancel = new Cancel();
   #timer: Timer | undefined;
@@ -77,9 +82,11 @@ class Watch<T> {
     const { clock } = this.#deps;
     const startedMs = clock.nowMs();
     this.#cancel = new Cancel();
-    const response = await this.#watched.read({ index: this.#index, cancel: this.#cancel });
+    const index = this.#isRecheckDue ? 0 : this.#index;
+    const response = await this.#watched.read({ index, cancel: this.#cancel });
     if (this.#isStopped) return 0;
     const next = response.index ?? 0;
+    this.#isRecheckDue = index > 0 && next === index;
     if (next !== this.#index || next === 0) await this.#watched.onValue(response.value);
     this.#index = next < this.#index ? 0 : next;
     this.#backoff.reset();

@@ -102,7 +102,7 @@ function hostFamilies({ hub, isReady }: MetricsRoutesDeps): Family[] {
       "Connected agents that do not run the newest version.",
       behind,
     ),
-    gauge("ironmesh_server_ready", "1 if this server reaches its store.", Number(isReady())),
+    gauge("ironmesh_server_ready", "1 if this server can store changes.", Number(isReady())),
   ];
 }
 

@@ -40,7 +40,10 @@ test("the server list is published only on change, and kept while the store is u
     log: SILENT_LOG,
     ownUrls: () => [B],
     hostCount: () => 1,
-    store: { exchange: async () => others ?? Promise.reject(new Error("away")) },
+    store: {
+      rollback: undefined,
+      exchange: async () => others ?? Promise.reject(new Error("away")),
+    },
     onList: ({ servers }) => void lists.push(servers),
     isReadyAt: async () => false,
     handOver: () => 0,
@@ -66,6 +69,7 @@ test("a server that is cut off from the store hands its agents over, unless all 
     hostCount: () => 1,
     onList() {},
     store: {
+      rollback: undefined,
       exchange: async () =>
         world.reachesStore ? [JSON.stringify([A])] : Promise.reject(new Error("away")),
     },
@@ -76,7 +80,7 @@ test("a server that is cut off from the store hands its agents over, unless all 
     Object.assign(world, change);
     clock.pass(PRESENCE_POLL_MS);
     await new Promise((resolve) => setImmediate(resolve));
-    return [presence.isReady, world.handOvers];
+    return [presence.storeFailure === undefined, world.handOvers];
   };
   await presence.start();
   expect(await poll({ reachesStore: false })).toEqual([false, 0]);

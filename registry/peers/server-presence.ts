@@ -9,8 +9,9 @@ import {
   SPREAD_MS_MAX,
 } from "../../agent/api/session/server-list.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { Log } from "../../agent/base/log.ts";
-import type { Store } from "../store/store.ts";
+import { type Store, StoreUnavailable } from "../store/store.ts";
 
 export const PRESENCE_POLL_MS = 3_000;
 /**
@@ -28,7 +29,7 @@ const SPREAD_MS_MIN = 128;
 const CUT_OFF_POLLS = 2;
 
 export interface PresenceDeps {
-  readonly store: Pick<Store, "exchange">;
+  readonly store: Pick<Store, "exchange" | "rollback">;
   readonly timers: Timers;
   readonly log: Log;
   ownUrls(): readonly string[];
@@ -49,6 +50,8 @@ export class ServerPresence {
   #timer: Timer | undefined;
   #isStopped = false;
   #failedPolls = 0;
+  #pollFailure: StoreUnavailable | undefined;
+  #loggedRollback: string | undefined;
   #polling: Promise<void> = Promise.resolve();
 
   constructor(deps: PresenceDeps) {
@@ -76,9 +79,9 @@ export class ServerPresence {
     return this.#peers;
   }
 
-  /** True if the last poll reached the store. */
-  get isReady(): boolean {
-    return this.#failedPolls === 0;
+  /** Why this server cannot store changes. Undefined: it is ready. */
+  get storeFailure(): StoreUnavailable | undefined {
+    return this.#deps.store.rollback ?? this.#pollFailure;
   }
 
   /** Starts polling, and resolves after the first poll. Never rejects. */
@@ -106,10 +109,16 @@ export class ServerPresence {
       const texts = await store.exchange(JSON.stringify(own), "servers");
       this.#others = texts.map((text) => JSON.parse(text)).filter((urls) => isUrlList(urls));
       this.#failedPolls = 0;
+      this.#pollFailure = undefined;
     } catch (cause) {
+      this.#pollFailure = new StoreUnavailable(
+        `this server cannot use Consul: ${messageOf(cause)}`,
+        cause instanceof Error && "hint" in cause ? String(cause.hint) : "see the server's log",
+      );
       if (++this.#failedPolls >= CUT_OFF_POLLS) this.#handOverIfAlone();
       log.debug("cannot read the list of servers; keeping the last one", { cause: String(cause) });
     }
+    this.#logRollback();
     const list = serverListOf([own, ...this.#others], hostCount());
     const text = JSON.stringify(list);
     if (text === this.#lastList) return;
@@ -119,12 +128,21 @@ export class ServerPresence {
     this.#lastList = text;
   }
 
+  #logRollback(): void {
+    const { store, log } = this.#deps;
+    const { message: cause, hint } = store.rollback ?? {};
+    if (cause === this.#loggedRollback) return;
+    this.#loggedRollback = cause;
+    if (cause === undefined) log.info("the store is current again");
+    else log.error("the store was rolled back; rejecting all changes", { cause, hint });
+  }
+
   /** Does not wait for the responses, because a dead server takes seconds to time out. */
   #handOverIfAlone(): void {
     const { isReadyAt, handOver, log } = this.#deps;
     for (const url of interleaved(this.#others).slice(0, SERVERS_MAX))
       void isReadyAt(url).then((isReady) => {
-        const agents = isReady && !this.isReady && !this.#isStopped ? handOver() : 0;
+        const agents = isReady && this.#failedPolls > 0 && !this.#isStopped ? handOver() : 0;
         if (agents > 0)
           log.warn("cannot reach Consul; handing agents over to other servers", { agents, url });
       });

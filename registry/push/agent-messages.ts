@@ -2,6 +2,7 @@
 // no coercion.
 
 import * as z from "zod";
+import { RECEIPT_CHARS_MAX } from "../../agent/api/session/deltas.ts";
 import { isPoolTag } from "../../agent/api/session/gossip.ts";
 import type { AgentMessage } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
@@ -31,6 +32,7 @@ const message = z.discriminatedUnion("type", [
     host: z.string().max(128),
     capabilities: z.array(z.string().max(128)).max(CAPABILITIES_MAX),
     ...position,
+    receipt: z.string().max(RECEIPT_CHARS_MAX).optional(),
     chunks: z.array(z.string().length(64)).max(UNITS_KNOWN_MAX),
     features: z.array(z.string().max(64)).max(FEATURES_MAX),
     members: z.strictObject({ list: poolTag, access: poolTag }).optional(),

@@ -112,6 +112,8 @@ export interface SessionDeps extends FeedDeps {
   isOfferDue(): boolean;
   /** Records the hello's capabilities, which determine what `latest` contains for this host. */
   recordCapabilities(capabilities: readonly string[]): void;
+  /** Called with the unverified receipt of a hello. */
+  readonly onReceipt?: (receipt: string) => void;
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   readonly gossip: GossipPool;
@@ -387,6 +389,7 @@ export class AgentSession {
       agentVersion,
       version,
     });
+    if (hello.receipt !== undefined) this.#deps.onReceipt?.(hello.receipt);
     this.#feed = new VersionFeed(hello, this.#deps);
     this.#ran = { epoch: hello.epoch, version: hello.version };
     this.#deadline.cancel();

@@ -68,6 +68,9 @@ export interface HubDeps {
   /** Called for each traffic report, with the host name from the certificate. */
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
+  /** See Receipts. */
+  readonly receiptFor?: (position: Position) => string;
+  readonly onReceipt?: (receipt: string) => void;
   /** See CloneDetectorDeps. */
   readonly isSilent?: (host: string) => boolean;
   /** Undefined: no agent receives secrets. */

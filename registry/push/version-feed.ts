@@ -12,6 +12,8 @@ const PACKS_CHARS_MAX = 65_536;
 
 export interface FeedDeps {
   readonly batchSigner: BatchSigner;
+  /** See Receipts. */
+  readonly receiptFor?: (position: Position) => string;
 }
 
 export interface Transfer {
@@ -75,6 +77,7 @@ export class VersionFeed {
         payload,
         signature,
         certificates,
+        receipt: this.#deps.receiptFor?.(position),
       },
     };
   }

@@ -16,11 +16,11 @@ export const consulSource = ({ name, namespace, ...access }: Config, deps: Sourc
       ...deps,
       api: new ConsulCatalogApi(consul),
       known: async () => (await sink.stored()).services,
-      discover: (found) => {
+      discover: (found, notes) => {
         const services = found.map((one) =>
           namespace === undefined ? one : { ...one, namespace },
         );
-        sink.changed(() => ({ services, tasks: [], notes: [] }));
+        sink.changed(() => ({ services, tasks: [], notes }));
         return Promise.resolve();
       },
       onFailure: sink.unavailable,

@@ -51,19 +51,19 @@ export class Sources {
 
   /**
    * Sorted by name. Includes stored parts of sources that this server does not run, because another
-   * server may run them.
+   * server may run them. `registryNotes` are added to the notes of the registry's Consul.
    */
-  statuses(state: MeshState): SourceStatus[] {
+  statuses(state: MeshState, registryNotes: readonly string[] = []): SourceStatus[] {
     const runners = new Map(this.#runners.map((runner) => [runner.source.name, runner]));
     const stored = [...state.discovered.map(sourceOf), ...(state.tasks ?? []).map((t) => t.source)];
     return [...new Set([...runners.keys(), ...stored])].sort().map((name) => {
       const { services, tasks } = storedPart(name, state);
       const runner = runners.get(name);
+      const status = runner ? { type: runner.source.type, ...runner.status } : unconfigured(name);
       return {
         name,
-        ...(runner === undefined
-          ? unconfigured(name)
-          : { type: runner.source.type, ...runner.status }),
+        ...status,
+        notes: name === REGISTRY_SOURCE ? [...status.notes, ...registryNotes] : status.notes,
         services: services.length,
         endpoints: services.reduce((sum, { endpoints }) => sum + endpoints.length, 0),
         tasks: tasks.length,

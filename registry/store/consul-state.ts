@@ -20,6 +20,7 @@ import {
 } from "./consul-pages.ts";
 import { ConsulParts, forEachConcurrently } from "./consul-parts.ts";
 import { type MeshTables, tablesOf } from "./consul-tables.ts";
+import { isBefore, laterOf, StoreRolledBack } from "./rollback.ts";
 import { Sealer } from "./seal.ts";
 import {
   type AuditDetail,
@@ -69,6 +70,10 @@ export interface InitialState {
 export interface ConsulStoreDeps extends WatchDeps {
   readonly consul: ConsulClient;
   readonly log: Log;
+  /** Called with each position that this server reads or writes. */
+  onPosition?(position: Position): void;
+  /** Called after the last write. */
+  onClose?(): void;
 }
 
 /** The complete state of one head. */
@@ -98,6 +103,10 @@ export class ConsulState {
   #stopWatching: () => void = () => undefined;
   /** The last error, which would make writes fail now. Undefined: none is known. */
   #lastError: Error | undefined;
+  /** The latest position that an agent has proved. */
+  #expected: Position = { epoch: 0, version: 0 };
+  /** Set while the last read of Consul found an older state than the expected or the cached one. */
+  rollback: StoreRolledBack | undefined;
 
   private constructor(config: ConsulStoreConfig, deps: ConsulStoreDeps) {
     this.#headKey = `${config.prefix}/head`;
@@ -128,6 +137,16 @@ export class ConsulState {
     return this.#loaded;
   }
 
+  /** Reads Consul first, because another server may have written the position a moment ago. */
+  async expectAtLeast(position: Position): Promise<void> {
+    if (!isBefore(laterOf(this.#expected, this.#loaded.head), position)) return;
+    const check = (): Promise<boolean> => {
+      this.#expected = laterOf(this.#expected, position);
+      return this.#refresh();
+    };
+    await this.#serial.run(check).catch(() => undefined); // The next write checks again.
+  }
+
   audit(countMax: number, search: AuditSearch): Promise<readonly AuditRecord[]> {
     return withStoreErrors(this.#audit.read(countMax, search), "the audit cannot be read");
   }
@@ -149,6 +168,7 @@ export class ConsulState {
   async close(): Promise<void> {
     this.#stopWatching();
     await this.#serial.idle();
+    this.#deps.onClose?.();
     this.#deps.consul.close();
   }
 
@@ -159,7 +179,7 @@ export class ConsulState {
       const entry = await this.#readHead();
       const loaded = entry === undefined ? undefined : await this.#load(entry);
       if (replaceEpoch !== true && seen !== undefined) this.#compare(loaded?.head, seen);
-      if (loaded !== undefined) this.#loaded = loaded;
+      if (loaded !== undefined) this.#setLoaded(loaded);
       if (loaded !== undefined && isSettled) {
         await this.#parts.sweep(loaded.head);
         await this.#audit.sweep(loaded.head.version);
@@ -192,11 +212,17 @@ export class ConsulState {
     if (isBefore(found, seen)) throw this.#lost(`version ${found.version}`, seen);
   }
 
-  #lost(found: string, { version, epoch }: Position): StoreUnavailable {
-    return new StoreUnavailable(
-      `Consul at ${this.#deps.consul.url} holds ${found} under ${this.#headKey}, but this server last saw version ${version} of epoch ${epoch}: Consul lost its data, is a different cluster, or hides the data from this token`,
-      "restore Consul's data, or correct the address and the token; to continue with the data that is there, start once with --new-epoch",
+  #lost(found: string, seen: Position): StoreRolledBack {
+    return new StoreRolledBack(
+      `Consul at ${this.#deps.consul.url} holds ${found} under ${this.#headKey}`,
+      seen,
+      "Consul was restored from a snapshot, lost its data, is a different cluster, or hides the data from this token",
     );
+  }
+
+  #setLoaded(loaded: Loaded): void {
+    this.#loaded = loaded;
+    this.#deps.onPosition?.(loaded.head);
   }
 
   /**
@@ -223,6 +249,8 @@ export class ConsulState {
   async #tryWrite<T, E extends string>(
     compute: (loaded: Loaded) => Result<Write<T>, E>,
   ): Promise<Result<T, E>> {
+    if (this.rollback !== undefined || isBefore(this.#loaded.head, this.#expected))
+      await this.#refresh();
     // A rejection computed from memory may be stale, so refresh from Consul before returning it.
     let isFresh = false;
     for (let attempt = 0; attempt < WRITE_ATTEMPTS_MAX; attempt++) {
@@ -274,7 +302,7 @@ export class ConsulState {
       return false;
     }
     const now = new Map([...buckets, ...changed]);
-    this.#loaded = { head, modifyIndex: index, buckets: now, tables: tablesOf(now.values()) };
+    this.#setLoaded({ head, modifyIndex: index, buckets: now, tables: tablesOf(now.values()) });
     // Readers of the older head fall back to the newer one. Pages that cannot be removed here are
     // swept at the next start.
     await this.#parts.remove("page", partsNotIn(before.pages, pages)).catch(() => undefined);
@@ -309,17 +337,20 @@ export class ConsulState {
   /** Reloads the state from Consul. True: it was newer than the cached one. */
   async #refresh(): Promise<boolean> {
     const entry = await this.#readHead();
-    if (entry === undefined) throw this.#lost("no mesh", this.#loaded.head);
-    return this.#adopt(entry);
-  }
-
-  async #adopt(entry: Entry): Promise<boolean> {
     const { modifyIndex, head } = this.#loaded;
+    const found = entry && this.#openHead(entry);
+    const seen = laterOf(head, this.#expected);
+    const isOlder =
+      found === undefined ||
+      isBefore(found, seen) ||
+      (found.epoch === head.epoch && found.sequence < head.sequence);
+    if (entry === undefined || isOlder) {
+      this.rollback = this.#lost(found ? `version ${found.version}` : "no mesh", seen);
+      throw this.rollback;
+    }
+    this.rollback = undefined;
     if (entry.modifyIndex === modifyIndex) return false;
-    const found = this.#openHead(entry);
-    if (isBefore(found, head) || (found.epoch === head.epoch && found.sequence < head.sequence))
-      throw this.#lost(`version ${found.version}`, head);
-    this.#loaded = await this.#load(entry);
+    this.#setLoaded(await this.#load(entry));
     // Notify even if a local write or check found the change, because the watch will then see
     // nothing new.
     for (const listener of this.#listeners) listener();
@@ -339,15 +370,16 @@ export class ConsulState {
   }
 
   async #onHeadChanged(entry: Entry | undefined): Promise<void> {
-    if (entry === undefined) throw this.#lost("no mesh", this.#loaded.head);
-    if (entry.modifyIndex > this.#loaded.modifyIndex) await this.#adopt(entry);
+    // The entry may be older than this server's last write, so only a new read can be trusted.
+    if (entry?.modifyIndex !== this.#loaded.modifyIndex || this.rollback !== undefined)
+      await this.#refresh();
     if (this.#lastError !== undefined)
       this.#deps.log.info("Consul is reachable again", { version: this.#loaded.head.version });
     this.#lastError = undefined;
   }
 
   #onWatchFailure(cause: Error): void {
-    if (this.#lastError?.message === cause.message) return;
+    if (cause === this.rollback || this.#lastError?.message === cause.message) return;
     this.#lastError = cause;
     this.#deps.log.error(
       "Consul is unavailable; rejecting changes until it returns, agents keep their configuration",
@@ -395,9 +427,6 @@ export class ConsulState {
     );
   }
 }
-
-const isBefore = (a: Position, b: Position): boolean =>
-  a.epoch < b.epoch || (a.epoch === b.epoch && a.version < b.version);
 
 /** Names in `pages` that `others` lacks. */
 function partsNotIn(pages: Head["pages"], others: Head["pages"]): string[] {

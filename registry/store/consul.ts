@@ -26,6 +26,7 @@ import type {
   Position,
   SealedSecret,
   Store,
+  StoreUnavailable,
   TokenRecord,
   TokenUse,
 } from "./store.ts";
@@ -55,6 +56,14 @@ export class ConsulStore implements Store {
   position(): Promise<Position> {
     const { epoch, version } = this.#state.loaded.head;
     return Promise.resolve({ epoch, version });
+  }
+
+  expectAtLeast(position: Position): Promise<void> {
+    return this.#state.expectAtLeast(position);
+  }
+
+  get rollback(): StoreUnavailable | undefined {
+    return this.#state.rollback;
   }
 
   state(): Promise<MeshState> {

@@ -1,14 +1,18 @@
 // Opens the Consul store for a config server. The token comes from a file that only its owner can
-// read. The last seen position is recorded in the state directory, so that a Consul that lost its
-// data is not mistaken for a new one.
-import { existsSync, readFileSync, statSync, writeFileSync } from "node:fs";
+// read. The last seen position is recorded in the state directory, so that a restarted server
+// notices a Consul that lost its data or was restored.
+import { existsSync, readFileSync, statSync } from "node:fs";
 import * as z from "zod";
-import { SeededRandom } from "../../agent/base/clock.ts";
+import { SeededRandom, type Timer } from "../../agent/base/clock.ts";
+import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { ConsulStore } from "./consul.ts";
 import { type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul-state.ts";
 import { consulNote, embeddedFile } from "./open-embedded.ts";
 import { type Position, type Store, StoreUnavailable } from "./store.ts";
+
+/** The longest delay before a position is recorded. Agents' receipts cover a crash within it. */
+const RECORD_DELAY_MS = 1_000;
 
 export interface ConsulAccess {
   /** `http://HOST:PORT` or `https://HOST:PORT`. */
@@ -30,8 +34,10 @@ export interface ConsulStoreOptions extends ConsulAccess {
 export function openConsulClient({ url, tokenFile, caFile }: ConsulAccess): ConsulClient {
   return new ConsulClient({
     url,
-    token: tokenFile === undefined ? undefined : readToken(tokenFile),
-    caPem: caFile === undefined ? undefined : readFileSync(caFile, "utf8"),
+    credentials: () => ({
+      token: tokenFile === undefined ? undefined : readToken(tokenFile),
+      caPem: caFile === undefined ? undefined : readFileSync(caFile, "utf8"),
+    }),
   });
 }
 
@@ -43,6 +49,7 @@ export async function openConsulStore(
   const note = consulNote(stateDir);
   const consul = openConsulClient(options);
   const random = new SeededRandom(epoch ^ process.pid);
+  const recorder = new PositionRecorder(note, deps);
   try {
     const store = await ConsulStore.open(
       {
@@ -54,13 +61,58 @@ export async function openConsulStore(
           ? { seen: readSeen(note), first: () => emptyInitialState(options) }
           : { first: options.first }),
       },
-      { ...deps, consul, random },
+      {
+        ...deps,
+        consul,
+        random,
+        onPosition: (position) => recorder.record(position),
+        onClose: () => recorder.flush(),
+      },
     );
-    writeFileSync(note, `${JSON.stringify(await store.position())}\n`, { mode: 0o600 });
+    recorder.write();
     return store;
   } catch (cause) {
+    recorder.cancel();
     consul.close();
     throw cause;
+  }
+}
+
+/** Writes the latest position to a file, at most once in RECORD_DELAY_MS. */
+class PositionRecorder {
+  readonly #file: string;
+  readonly #deps: Pick<ConsulStoreDeps, "timers" | "log">;
+  #position: Position | undefined;
+  #timer: Timer | undefined;
+
+  constructor(file: string, deps: Pick<ConsulStoreDeps, "timers" | "log">) {
+    this.#file = file;
+    this.#deps = deps;
+  }
+
+  record({ epoch, version }: Position): void {
+    this.#position = { epoch, version };
+    this.#timer ??= this.#deps.timers.after(RECORD_DELAY_MS, () => this.flush());
+  }
+
+  /** Throws if the file cannot be written. */
+  write(): void {
+    this.cancel();
+    writeAtomicSync(this.#file, `${JSON.stringify(this.#position)}\n`);
+  }
+
+  /** Writes a pending position. After a failure, the next position is written instead. */
+  flush(): void {
+    try {
+      if (this.#timer !== undefined) this.write();
+    } catch (cause) {
+      this.#deps.log.warn("cannot record the position in Consul", { cause: String(cause) });
+    }
+  }
+
+  cancel(): void {
+    this.#timer?.cancel();
+    this.#timer = undefined;
   }
 }
 

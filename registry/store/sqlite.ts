@@ -7,6 +7,7 @@ import { assert } from "../../agent/base/assert.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { CHANGES_START, readAuditLine } from "./audit-line.ts";
 import { planJoins } from "./joins.ts";
+import { isBefore, StoreRolledBack } from "./rollback.ts";
 import { isRoutine } from "./routine-records.ts";
 import { SqliteState } from "./sqlite-state.ts";
 import type {
@@ -87,6 +88,7 @@ export class SqliteStore implements Store {
   readonly #statements = new Map<string, StatementSync>();
   /** Cached until the next transaction ends, because each join of a group reads them. */
   #tokens: readonly TokenRecord[] | undefined;
+  rollback: StoreRolledBack | undefined;
 
   /**
    * `path` may be ":memory:". `epoch` is used only if the file is new, or if `replaceEpoch` marks
@@ -125,6 +127,17 @@ export class SqliteStore implements Store {
 
   position(): Promise<Position> {
     return Promise.resolve(this.#position());
+  }
+
+  expectAtLeast(position: Position): Promise<void> {
+    const found = this.#position();
+    if (isBefore(found, position))
+      this.rollback ??= new StoreRolledBack(
+        `store.sqlite holds version ${found.version}`,
+        position,
+        "it was restored from a backup",
+      );
+    return Promise.resolve();
   }
 
   state(): Promise<MeshState> {
@@ -426,6 +439,7 @@ export class SqliteStore implements Store {
    * has read.
    */
   #transaction<T>(run: () => T): T {
+    if (this.rollback !== undefined) throw this.rollback;
     this.#db.exec("begin immediate");
     try {
       const result = run();

@@ -311,6 +311,13 @@ export type ExchangeTopic = "rollouts" | "servers";
 export interface Store {
   position(): Promise<Position>;
   state(): Promise<MeshState>;
+  /**
+   * Records evidence that the store once held this position. While the store is older, it rejects
+   * all writes (rollback.ts). Never rejects.
+   */
+  expectAtLeast(position: Position): Promise<void>;
+  /** The error of every write while the store is known to be rolled back. Undefined: it is not. */
+  readonly rollback: StoreUnavailable | undefined;
   /** Durable once it resolves: the change survives kill -9 and power loss. */
   commit(change: Commit): Promise<Result<Position, "conflict">>;
 

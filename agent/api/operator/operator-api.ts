@@ -272,6 +272,8 @@ export interface MeshStatus {
   readonly epoch: number;
   readonly version: number;
   readonly hosts: readonly HostStatus[];
+  /** Why the responding server rejects all changes. Absent: it accepts them. */
+  readonly storeFailure?: { readonly message: string; readonly hint: string };
   /**
    * Warnings about group tokens, host selectors and paused removals that need an operator's
    * attention. Absent: none.

@@ -33,7 +33,11 @@ export interface DeltaMessage {
   readonly signature: string;
   /** Absent: the same chain as in the session's previous delta. */
   readonly certificates?: readonly string[] | undefined;
+  /** Opaque to the agent, which returns it in its hello. See Manifest. */
+  readonly receipt?: string | undefined;
 }
+
+export const RECEIPT_CHARS_MAX = 128;
 
 /** One signature covers the versions of all hosts in the same push. */
 export interface SignedBatch {

@@ -196,6 +196,8 @@ export interface Manifest {
   /** Hashes of all units, in the order they are to be read. */
   readonly units: readonly string[];
   readonly issuedAtMs: number;
+  /** Proves to a server that this version existed, so that it notices a restored store. */
+  readonly receipt?: string | undefined;
 }
 
 export type AgentMessage =
@@ -216,6 +218,8 @@ export type AgentMessage =
       /** The version that the agent already has, so that a resume sends only missing units. */
       readonly epoch: number;
       readonly version: number;
+      /** That version's receipt. Absent: the agent has no version. */
+      readonly receipt?: string | undefined;
       /** That version's units, as chunk names (agent/pki/version-digest.ts). */
       readonly chunks: readonly string[];
       /** The gossip member list that the agent already has. Absent: none. */

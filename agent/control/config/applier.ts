@@ -155,6 +155,11 @@ export class ConfigApplier {
     return { epoch, version };
   }
 
+  /** The running version's receipt. See Manifest. */
+  get receipt(): string | undefined {
+    return this.#running?.manifest.parsed.receipt;
+  }
+
   /** Hashes of the running version's units, in its order. */
   get unitHashes(): readonly string[] {
     return this.#running?.manifest.parsed.units ?? [];

@@ -6,6 +6,7 @@ import {
   type PacksMessage,
   type Piece,
   PROOF_HASHES_MAX,
+  RECEIPT_CHARS_MAX,
   type SignedBatch,
   UNITS_MAX,
 } from "../../api/session/deltas.ts";
@@ -81,7 +82,7 @@ export class DeltaReader {
     const failure = this.gather(delta.packs);
     const added = this.#takeAdded();
     if (failure !== undefined) return err(failure);
-    const { epoch, version, digest, payload, signature } = delta;
+    const { epoch, version, digest, payload, signature, receipt } = delta;
     const certificates = delta.certificates ?? this.#certificates;
     this.#certificates = certificates;
     const verified = await this.#verify({ payload, signature, certificates });
@@ -97,7 +98,7 @@ export class DeltaReader {
       return err(`the delta of version ${version} does not fit the running version`);
     }
     this.#mismatches = 0;
-    const manifest = { epoch, version, host, units, issuedAtMs: batch.issuedAtMs };
+    const manifest = { epoch, version, host, units, issuedAtMs: batch.issuedAtMs, receipt };
     // Only the payload is needed, because a stored version is not verified again.
     const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
     return ok({ manifest, signed, arrived: new Map(added.map((unit) => [unit.hash, unit])) });
@@ -153,7 +154,10 @@ export function parseDeltaMessage(message: Fields): Result<PacksMessage | DeltaM
     return err("a delta without proof, payload or signature");
   if (certificates !== undefined && !isList(certificates, CHAIN_LENGTH_MAX, isText))
     return err("a delta's certificates are malformed");
-  const signed = { proof, payload, signature, certificates };
+  const { receipt } = message;
+  if (receipt !== undefined && !(isText(receipt) && receipt.length <= RECEIPT_CHARS_MAX))
+    return err("a delta's receipt is malformed");
+  const signed = { proof, payload, signature, certificates, receipt };
   return ok({ type: "delta", epoch, version, digest, pieces, packs, ...signed });
 }
 

@@ -123,7 +123,7 @@ class World {
     const [position, digest] = [{ epoch: 1, version }, digestOf(hashes)];
     const { root } = merkleTree([versionLeaf("vm-1", position, digest)]);
     const payload = JSON.stringify({ root, issuedAtMs: 0 });
-    const signed = { proof: [], payload, signature: "", certificates: [] };
+    const signed = { proof: [], payload, signature: "", certificates: [], receipt: `r${version}` };
     const pieces = [hashes.length];
     return this.receive({ type: "delta", ...position, digest, pieces, packs: [], ...signed });
   }
@@ -155,7 +155,12 @@ test("a session sends a hello with its capabilities, and acks an accepted versio
   world.last.events.onClose("cut");
   world.clock.pass(RECONNECT_BASE_MS);
   world.last.events.onOpen();
-  expect(world.last.sent[0]).toMatchObject({ epoch: 1, version: 4, chunks: chunksOf([MESH.hash]) });
+  expect(world.last.sent[0]).toMatchObject({
+    epoch: 1,
+    version: 4,
+    receipt: "r4",
+    chunks: chunksOf([MESH.hash]),
+  });
 });
 
 test("the debug log has each message of the server, and each version with its compile time", async () => {

@@ -226,6 +226,7 @@ export class ServerSession {
       capabilities,
       features: [SESSION_PROTOCOL],
       ...applier.position,
+      receipt: applier.receipt,
       chunks: this.#deltas.startSession(applier.unitHashes),
       members: pool?.tags,
     });

@@ -39,7 +39,7 @@ export const addStatus: AddCommand = (program, cli) => {
     .command("status")
     .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a connected agent rejected the configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
+      "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if the server cannot store changes, or a connected agent rejected the configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
     .option("--agent", "query this host's agent instead of the config server")
     .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
@@ -54,6 +54,13 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
   const status = await clientOf(cli, options).status();
   const nowMs = cli.terminal.nowMs();
   if (status.hosts.some((h) => h.isConnected && h.nack !== undefined)) cli.setExitCode(EXIT_FAILED);
+  if (status.storeFailure !== undefined) {
+    cli.setExitCode(EXIT_FAILED);
+    cli.terminal.err(
+      `error: the server rejects all changes: ${clean(status.storeFailure.message)}`,
+    );
+    cli.terminal.err(clean(status.storeFailure.hint));
+  }
   for (const { name, notAfterMs } of status.credentialsEnding ?? []) {
     const until = notAfterMs > nowMs ? `ends in ${shortDuration(notAfterMs - nowMs)}` : "has ended";
     cli.terminal.err(

@@ -16,8 +16,6 @@ import { type OperatorRoutesDeps, operatorRoutes } from "./operators.ts";
 export type AppDeps = AgentRoutesDeps &
   OperatorRoutesDeps & {
     readonly log: Log;
-    /** Whether this server can reach its store. */
-    isReady(): boolean;
     /** Called after each response. `route` is the declared `METHOD /path`, or `none`. */
     onResponse?(route: string, status: number): void;
   };
@@ -67,11 +65,12 @@ export function createApp(deps: AppDeps) {
   app.notFound((c) => refuse(c, 404, "no_such_route", `there is no ${c.req.method} ${c.req.path}`));
   return app
     .get("/healthz", (c) => c.text("ok\n"))
-    .on(["GET", "POST"], READY_PATH, (c) =>
-      deps.isReady()
-        ? c.json({ isReady: true })
-        : refuse(c, 503, "store_unavailable", "this server cannot reach Consul"),
-    )
+    .on(["GET", "POST"], READY_PATH, (c) => {
+      // The details are in `meshctl status`, because this route has no authentication.
+      const isReady = deps.storeFailure() === undefined;
+      const message = "this server cannot store changes: `meshctl status` shows the reason";
+      return isReady ? c.json({ isReady }) : refuse(c, 503, "store_unavailable", message);
+    })
     .route("/", agentRoutes(deps))
     .route("/", hostAdoptionRoutes(deps))
     .route("/", issuerKeyRoutes(deps))

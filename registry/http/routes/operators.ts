@@ -33,7 +33,7 @@ import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
 import type { EditCheck } from "../../model/edits.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
 import type { Hub } from "../../push/hub.ts";
-import type { MeshState } from "../../store/store.ts";
+import type { MeshState, StoreUnavailable } from "../../store/store.ts";
 import { bounded, refuse } from "../errors.ts";
 import {
   type OperatorAuthDeps,
@@ -71,6 +71,8 @@ export interface OperatorRoutesDeps
   /** The last seen address of a host whose address is flapping. */
   flappingAddress(host: string): SeenAt | undefined;
   sources(state: MeshState): readonly SourceStatus[];
+  /** Why this server cannot store changes. Undefined: it is ready. */
+  storeFailure(): StoreUnavailable | undefined;
   readonly others: OtherServers;
 }
 
@@ -248,10 +250,12 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
   const { store } = deps;
   const state = await store.state();
   const { epoch, version } = state;
+  const failure = deps.storeFailure();
   const [sources, taskWarnings] = [deps.sources(state), deps.mesh.taskWarnings(state)];
   return {
     epoch,
     version,
+    ...(failure && { storeFailure: { message: failure.message, hint: failure.hint } }),
     ...(sources.length === 0 ? {} : { sources }),
     ...(taskWarnings.length === 0 ? {} : { taskWarnings }),
     ...deps.secrets.expiringSoon(state, deps.clock.wallMs()),

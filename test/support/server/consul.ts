@@ -1,10 +1,11 @@
 // A real Consul server for tests, on loopback only. It has its own process, ports and data
 // directory, and optionally ACLs or TLS.
-import { type ChildProcess, execFileSync, spawn } from "node:child_process";
+import { type ChildProcess, execFile, execFileSync, spawn } from "node:child_process";
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { request as httpRequest } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { promisify } from "node:util";
 import { freePort } from "../base/free-port.ts";
 
 const READY_WITHIN_MS = 20_000;
@@ -137,6 +138,12 @@ export class TestConsul {
     await this.kill();
     rmSync(join(this.#directory, "data"), { recursive: true, force: true });
     await this.resume();
+  }
+
+  /** Runs `consul snapshot save` or `consul snapshot restore`, on one file. */
+  async snapshot(verb: "save" | "restore"): Promise<void> {
+    const args = ["snapshot", verb, `-http-addr=${this.url}`, join(this.#directory, "snapshot")];
+    await promisify(execFile)(this.#options.executable ?? consulExecutable(), args);
   }
 
   /** Sends a request to Consul's HTTP API. Throws unless the status is 2xx. */
