@@ -238,6 +238,18 @@ function suite(backend: Backend): void {
     expect(await dial(peer, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
   });
 
+  test("the agent's open connection to an app survives `nft flush ruleset`", async () => {
+    for (const [address, from] of [
+      [HOST.ip, PEER.ip],
+      [HOST.ip6, PEER.ip6],
+    ]) {
+      const call = { address, port: APP_PORT, from, between: "nft flush ruleset" };
+      expect(await agent.send<string>({ act: "callAppByTcp", ...call })).toBe("who");
+      await apply();
+    }
+    await reviews.send({ act: "forget" });
+  });
+
   test("with the guard process dead, its copy rejects, and the next apply starts a new process", async () => {
     for (const pid of await lab.guardPids()) process.kill(pid, "SIGKILL");
     await lab.untilGuardExited();

@@ -5,7 +5,10 @@
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import {
   APP_MARK,
+  APP_ZONE,
   DNS_MARK,
+  PUBLISHED_MARK,
+  PUBLISHED_MASK,
   REPLY_MARK,
   UDP_MARK,
   UDP_MASK,
@@ -151,6 +154,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     ...(plan.resolvers.length > 0 ? [dnsChain(rule)] : []),
     ...(form === "copy" ? [] : [...containerChains(plan, rule), ...origDstChains(plan, rule)]),
     ...(form === "copy" ? [] : tproxyChains(plan, rule, conflictRules(plan, rule, "return"))),
+    ...(form === "owned" ? [zoneChain(rule)] : []),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
     {
       name: "hook_out",
@@ -177,6 +181,22 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     },
   ];
 }
+
+/**
+ * Repeats the redirect's conntrack zone rules (plan/dials.ts, plan/published-ports.ts), because
+ * open connections need them for every packet. After a flush, a packet from the agent to an app
+ * would start a second entry in the default zone. Its reply tuple is taken, so NAT would change the
+ * source port, and the app's host would send a reset.
+ */
+const zoneChain = (rule: MakeRule): GuardChain => ({
+  name: "app_zone",
+  hook: "type filter hook output priority -302; policy accept;",
+  rules: [
+    `meta mark ${hex(APP_MARK)} meta l4proto tcp ct original zone set ${APP_ZONE}`,
+    `meta mark ${hex(APP_MARK)} meta l4proto udp ct zone set ${APP_ZONE}`,
+    `meta mark & ${hex(PUBLISHED_MASK)} == ${hex(PUBLISHED_MARK)} ct original zone set ${APP_ZONE}`,
+  ].map((text) => rule(text, "agent to app")),
+});
 
 /**
  * Conntrack label on UDP flows that the agent has replied to. If the program has closed its socket,

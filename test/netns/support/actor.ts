@@ -172,20 +172,28 @@ async function dialsFrom({ address, from, laterMs }: Command): Promise<unknown> 
   return seen === undefined ? "nowhere" : `${seen.isNonLocal ? "borrowed" : "own"} ${seen.address}`;
 }
 
-/** Like callApp(), but over TCP. */
-async function callAppByTcp({ address, port, from }: Command): Promise<unknown> {
+/** Like callApp(), but over TCP. The shell command `between` runs after the handshake. */
+async function callAppByTcp({ address, port, from, between }: Command): Promise<unknown> {
   const own = await ourLoop();
   const target = { is: "plain", address: address as string, port: port as number } as const;
   const seen = new AppDials(own, true).from(from as string, 0, target.address);
   const fd = connectTcp(own, target.address, target.port, seen);
   if (!fd.ok) return fd.error;
   return new Promise((resolve) => {
-    const timer = setTimeout(() => end("silence"), 500);
+    let timer = setTimeout(() => end("silence"), 500);
+    const send = async (): Promise<void> => {
+      if (typeof between === "string") {
+        clearTimeout(timer);
+        await hostRunner().run(["sh", "-c", between]);
+        timer = setTimeout(() => end("silence"), REPLY_TIMEOUT_MS);
+      }
+      stream.write(new TextEncoder().encode("who"), 0, 3);
+    };
     const stream = new TcpStream(
       own,
       fd.value,
       {
-        onOpen: () => void stream.write(new TextEncoder().encode("who"), 0, 3),
+        onOpen: () => void send(),
         onData: (_, bytes, start, to) => end(new TextDecoder().decode(bytes.subarray(start, to))),
         onClose: (_, reason) => end(JSON.stringify(reason)),
         onEnd() {},
@@ -399,6 +407,14 @@ function exchange({ name, text }: Command): Promise<unknown> {
     });
     socket.write(text as string);
   });
+}
+
+/** Writes 8 MB to the named session, and discards the replies. */
+function upload({ name }: Command): Promise<unknown> {
+  const socket = sockets.get(name as string) as Socket;
+  return new Promise((resolve) =>
+    socket.resume().write(Buffer.alloc(8 << 20), (error) => resolve(error?.message ?? "sent")),
+  );
 }
 
 const firstRecordOf = (message: Uint8Array): string => {
@@ -684,6 +700,7 @@ const acts: Record<string, (command: Command) => Promise<unknown> | unknown> = {
   remind,
   hold,
   exchange,
+  upload,
   query,
   queryTcp,
   resolver,
