@@ -15,7 +15,7 @@ const UNDECLARED_PORT = 7_999;
 
 for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
   const plan = planned(backend, {
-    endpoints: [7_001, 7_002, 7_003, 7_004].map((port) => [PEER.ip, port]),
+    endpoints: [7_001, 7_002, 7_003, 7_004, 7_005].map((port) => [PEER.ip, port]),
   });
   let lab: Lab;
   let agent: Actor;
@@ -83,5 +83,17 @@ for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
     expect(await exchange("stranger", `${UNDECLARED_PORT}`, "a")).toBe("a");
     for (const [user, port] of all.slice(0, 4)) expect(await call(user, port)).toBe("connected");
     expect(await replies()).toEqual(wanted);
+  });
+
+  test(`a restored entry accepts a window larger than 64 KB, with ${backend.name}`, async () => {
+    const port = 7_005;
+    expect(await call("reviews", port, PORT + 1)).toBe("connected");
+    expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
+    await agent.send({ act: "remind", plan, own: [HOST.ip], knows: true });
+    const table = `table inet probe { chain out { type filter hook output priority -199; tcp dport ${port} ct state invalid counter; }; }`;
+    expect((await lab.runner.run(["nft", table])).stderr).toBe("");
+    const upload = { act: "upload", name: `${port}` };
+    expect(await callers["reviews"]?.send<string>(upload)).toBe("sent");
+    expect((await lab.runner.run(["nft", "list table inet probe"])).stdout).toContain("packets 0 ");
   });
 }

@@ -48,6 +48,18 @@ const ZONE = 18;
 const STATUS_MASK = 26;
 const TCP = 6;
 const ESTABLISHED = 3;
+/** IP_CT_TCP_FLAG_SACK_PERM, IP_CT_TCP_FLAG_BE_LIBERAL */
+const LIBERAL = 0x0a;
+/**
+ * The TCP state, then flags and their mask for each direction. A recreated entry lacks the
+ * handshake's window scale. Strict tracking would treat valid packets as invalid, and skip their
+ * NAT. The kernel sets the same flags when it picks up a connection midway.
+ */
+const LIBERAL_ESTABLISHED: readonly Attribute[] = [
+  [1, Uint8Array.of(ESTABLISHED)],
+  [4, Uint8Array.of(LIBERAL, LIBERAL)],
+  [5, Uint8Array.of(LIBERAL, LIBERAL)],
+];
 /** IPS_SEEN_REPLY, IPS_ASSURED, IPS_CONFIRMED */
 const SEEN_AND_ASSURED = 14;
 const SEEN_REPLY = 2;
@@ -103,7 +115,7 @@ export class ConntrackSocket {
       [TUPLE_ORIGINAL, tupleOf(from, to)],
       [TUPLE_REPLY, tupleOf(to, from)],
       [STATUS, word(SEEN_AND_ASSURED)],
-      [PROTOCOL_STATE, [[1, [[1, Uint8Array.of(ESTABLISHED)]]]]],
+      [PROTOCOL_STATE, [[1, LIBERAL_ESTABLISHED]]],
       [TIMEOUT, word(TIMEOUT_SECONDS)],
     ];
     if (redirectedTo !== undefined)
