@@ -1,15 +1,88 @@
-// Byte array helpers: UTF-8 encoding, latin1 decoding and concatenation.
+// Byte array helpers: conversion between bytes and text, and concatenation.
+//
+// Policies, routes, claims and logs hold text, and the wire holds bytes (ADR 101). readText() and
+// bytesOf() convert between them without loss, so two texts are equal exactly if their bytes are.
+// The same holds for prefixes and suffixes. A byte outside valid UTF-8 becomes a lone surrogate
+// from U+DC80 to U+DCFF, as with Python's surrogateescape (PEP 383).
 
 const encoder = new TextEncoder();
 const latin1 = new TextDecoder("latin1");
+const utf8 = new TextDecoder("utf-8", { ignoreBOM: true });
 
-/** UTF-8 bytes of a text. */
-export const bytesOf = (text: string): Uint8Array => encoder.encode(text);
+const ESCAPE_BASE = 0xdc00;
+/** With the `u` flag, the second half of a surrogate pair does not match. */
+const ESCAPED_BYTE = /[\udc80-\udcff]/u;
+
+/** UTF-8 bytes of a text. The inverse of readText(). */
+export function bytesOf(text: string): Uint8Array {
+  if (text.isWellFormed()) return encoder.encode(text);
+  const bytes = new Uint8Array(text.length * 3);
+  let length = 0;
+  for (const character of text) {
+    if (ESCAPED_BYTE.test(character)) bytes[length++] = character.charCodeAt(0) - ESCAPE_BASE;
+    else length += encoder.encodeInto(character, bytes.subarray(length)).written;
+  }
+  return bytes.slice(0, length);
+}
+
+/** Decodes bytes[start..end) as UTF-8, and escapes each invalid byte. */
+export function readText(bytes: Uint8Array, start: number, end: number): string {
+  if (end - start > 8) {
+    const text = utf8.decode(bytes.subarray(start, end));
+    if (!text.includes("\ufffd")) return text;
+  }
+  let text = "";
+  for (let at = start; at < end; ) {
+    const first = bytes[at] as number;
+    const point = first < 0x80 ? first : codePointAt(bytes, at, end);
+    text += String.fromCodePoint(point < 0 ? ESCAPE_BASE + first : point);
+    at += point < 0x80 ? 1 : encodedLength(point);
+  }
+  return text;
+}
+
+const encodedLength = (point: number): number => (point < 0x800 ? 2 : point < 0x10000 ? 3 : 4);
+
+/** Decodes a sequence of two to four bytes. Returns -1 if it is invalid (RFC 3629 4). */
+function codePointAt(bytes: Uint8Array, at: number, end: number): number {
+  const first = bytes[at] as number;
+  const length = Math.clz32(~first << 24);
+  if (length < 2 || length > 4 || at + length > end) return -1;
+  let point = first & (0x7f >> length);
+  for (let i = at + 1; i < at + length; i++) {
+    const byte = bytes[i] as number;
+    if ((byte & 0xc0) !== 0x80) return -1;
+    point = (point << 6) | (byte & 0x3f);
+  }
+  const isOverlong = point < 0x80 || encodedLength(point) !== length;
+  const isSurrogate = point >= 0xd800 && point <= 0xdfff;
+  return isOverlong || isSurrogate || point > 0x10ffff ? -1 : point;
+}
+
+const NON_ASCII = /[\x80-\uffff]/;
+export const isAscii = (text: string): boolean => !NON_ASCII.test(text);
+
+/** The bytes of a text, with one character per byte. ASCII text is returned as it is. */
+export function toByteString(text: string): string {
+  if (isAscii(text)) return text;
+  const bytes = bytesOf(text);
+  return readLatin1(bytes, 0, bytes.length);
+}
+
+/** Unlike toLowerCase(), never turns other characters, such as the Kelvin sign, into ASCII. */
+export const asciiLowerCase = (text: string): string =>
+  isAscii(text) ? text.toLowerCase() : text.replace(/[A-Z]+/g, (run) => run.toLowerCase());
+
+/** Percent-encodes every byte of a text (RFC 3986 2.1). */
+export const percentEncoded = (text: string): string =>
+  Array.from(bytesOf(text), (byte) => `%${byte.toString(16).padStart(2, "0")}`)
+    .join("")
+    .toUpperCase();
 
 /**
- * Decodes bytes as latin1, the encoding of HTTP field values (RFC 9110 5.5). TextDecoder's "latin1"
- * is windows-1252, which differs from 0x80 to 0x9f. Ranges with such bytes, and short ranges, are
- * decoded byte by byte.
+ * Decodes bytes with one character per byte, for binary data and for text known to be ASCII.
+ * TextDecoder's "latin1" is windows-1252, which differs from 0x80 to 0x9f. Ranges with such bytes,
+ * and short ranges, are decoded byte by byte.
  */
 export function readLatin1(bytes: Uint8Array, start: number, end: number): string {
   if (end - start > 8 && !hasC1(bytes, start, end))

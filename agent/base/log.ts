@@ -22,13 +22,13 @@ export interface Log {
 /**
  * Escapes characters that JSON.stringify leaves but terminals interpret: DEL, C1 controls, line
  * separators and bidirectional marks. Peers control some logged text. The parsed values do not
- * change.
+ * change, except that U+FFFD replaces a lone surrogate, which strict parsers reject (RFC 7493 2.1).
  */
 export const escapeJsonForTerminal = (json: string): string =>
-  json.replaceAll(
-    /[\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g,
-    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
-  );
+  json.replaceAll(/[\x7f-\x9f\u2028-\u202e\u2066-\u2069]|\\\\|\\ud[89a-f]../g, (found) => {
+    if (found.length === 1) return `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`;
+    return found === "\\\\" ? found : "\\ufffd";
+  });
 
 const RANK: Record<LogLevel, number> = { error: 0, warn: 1, info: 2, debug: 3 };
 

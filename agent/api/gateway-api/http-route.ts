@@ -7,6 +7,7 @@ import { headerName } from "../schema/http-fields.ts";
 import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
 import {
   across,
+  asciiReason,
   atLeast,
   duration,
   durationOrZero,
@@ -51,6 +52,8 @@ const pathMatch = fields({
   across((given, report) => {
     checkRegex(given, report);
     const { type, value = "/" } = given;
+    const reason = type === "RegularExpression" ? undefined : asciiReason(value);
+    if (reason !== undefined) report(reason, "value");
     if (type !== "RegularExpression" && (!value.startsWith("/") || UNNORMALIZED_PATH.test(value)))
       report(
         "must be a path that starts with `/`, without `//`, `/../`, query or fragment",

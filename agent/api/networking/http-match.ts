@@ -4,6 +4,7 @@ import { headerOrClaimName } from "../schema/http-fields.ts";
 import { MATCH_ANY } from "../schema/policy-values.ts";
 import {
   across,
+  asciiReason,
   fields,
   labels,
   list,
@@ -27,7 +28,9 @@ const stringMatch = fields(
     prefix: nonEmpty.optional().describe("Matches the beginning of the value."),
     regex: regexOrAnything
       .optional()
-      .describe("RE2 regex that the whole value must match (it is anchored at both ends)."),
+      .describe(
+        "RE2 regex that the whole value must match (it is anchored at both ends). It matches bytes, so `.` is one byte of a UTF-8 character.",
+      ),
   },
   { named: "StringMatch" },
 );
@@ -39,6 +42,14 @@ export const singleStringMatch = stringMatch.check(
   across((match, report) => {
     if (kindsOf(match) !== 1) report("must have exactly one of exact, prefix, regex");
     if (match.regex === MATCH_ANY) report(`must be an RE2 regex, such as \`.*\``, "regex");
+  }),
+);
+const asciiMatch = singleStringMatch.check(
+  across((match, report) => {
+    for (const kind of ["exact", "prefix"] as const) {
+      const reason = asciiReason(match[kind] ?? "");
+      if (reason !== undefined) report(reason, kind);
+    }
   }),
 );
 /** `{}` only requires the field to be present. */
@@ -58,7 +69,7 @@ export const gateways = list(
 
 export const httpMatch = fields({
   name: z.string().optional().describe("Shown in logs next to the route's name."),
-  uri: singleStringMatch
+  uri: asciiMatch
     .optional()
     .describe("Path of the request, without its query. Case-sensitive unless ignoreUriCase."),
   ignoreUriCase: z
@@ -67,9 +78,7 @@ export const httpMatch = fields({
     .describe("Makes `exact` and `prefix` matches of `uri` case-insensitive. Default false."),
   scheme: singleStringMatch.optional().describe("`http` or `https`."),
   method: singleStringMatch.optional().describe("Request method, in upper case."),
-  authority: singleStringMatch
-    .optional()
-    .describe("Host header (or :authority) as the client sent it."),
+  authority: asciiMatch.optional().describe("Host header (or :authority) as the client sent it."),
   headers: headerMatches
     .optional()
     .describe(

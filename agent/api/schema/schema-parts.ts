@@ -1,8 +1,10 @@
 // Building blocks of the resource schemas: strict objects that reject unknown and unsupported
 // fields by name, and Istio's scalar types. Error messages are predicates ("must be ...", "is not
 // ...") that follow the field's path.
+
 import { RE2JS } from "re2js";
 import * as z from "zod";
+import { isAscii, toByteString } from "../../base/bytes.ts";
 import { messageOf } from "../../base/errors.ts";
 import { parseDuration } from "./duration.ts";
 import { suggest } from "./suggest.ts";
@@ -192,12 +194,18 @@ export function regexReason(pattern: string): string | undefined {
   if (pattern.length > REGEX_LENGTH_MAX)
     return `must be a regex of at most ${REGEX_LENGTH_MAX} characters`;
   try {
-    RE2JS.compile(pattern);
+    RE2JS.compile(toByteString(pattern));
     return undefined;
   } catch (error) {
     return `must be an RE2 regex: ${messageOf(error)}`;
   }
 }
+
+/** The agent rejects requests with other bytes in the path or host, so such a value never matches. */
+export const asciiReason = (value: string): string | undefined =>
+  isAscii(value)
+    ? undefined
+    : "must be ASCII, as requests are: percent-encode a path (`/caf%C3%A9`), and write a host in Punycode";
 
 const LABEL_VALUE = /^(?:[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?)?$/i;
 const LABEL_KEY =

@@ -14,6 +14,7 @@ import {
 } from "../schema/policy-values.ts";
 import {
   across,
+  asciiReason,
   cidr,
   fields,
   labels,
@@ -70,8 +71,15 @@ const accounts = nonEmptyList(
     error: "must be ACCOUNT or NAMESPACE/ACCOUNT, without `*`",
   }),
 );
+const ascii = nonEmpty.check(
+  across((value, report) => {
+    const reason = asciiReason(value);
+    if (reason !== undefined) report(reason);
+  }),
+);
+const hosts = nonEmptyList(ascii);
 const paths = nonEmptyList(
-  nonEmpty.refine((v) => !hasBraces(v) || isPathTemplate(v), {
+  ascii.refine((v) => !hasBraces(v) || isPathTemplate(v), {
     error:
       "is not a valid path template: write `{*}` for one whole segment, and `{**}` for any number of them, after which neither may follow",
   }),
@@ -118,10 +126,10 @@ const source = fields({
 }).check(across(notEmptyObject));
 
 export const operation = fields({
-  hosts: patterns
+  hosts: hosts
     .optional()
     .describe("Host header, case-insensitive. HTTP only, like methods and paths."),
-  notHosts: patterns.optional().describe("None of these hosts."),
+  notHosts: hosts.optional().describe("None of these hosts."),
   ports: portTexts.optional().describe("Port the app listens on."),
   notPorts: portTexts.optional().describe("None of these ports."),
   methods: patterns.optional().describe("HTTP methods."),

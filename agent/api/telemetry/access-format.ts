@@ -122,7 +122,7 @@ function compileTemplate(
     const unsafe = isQuoted || part.name === "START_TIME" ? UNSAFE_IN_QUOTES : UNSAFE_BARE;
     renders.push((call, max) => {
       const text = String(read.value(call, max) ?? absent);
-      return escapes ? text.replace(unsafe, escaped) : text;
+      return escapes ? text.toWellFormed().replace(unsafe, escaped) : text;
     });
   }
   return ok((call, max) => renders.reduce((line, render) => line + render(call, max), ""));

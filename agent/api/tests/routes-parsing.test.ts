@@ -121,3 +121,25 @@ test("a plaintext server of an Istio Gateway rejects settings that terminate TLS
     `${path} must not be set for TCP: write protocol TLS`,
   ]);
 });
+
+test("a path or host outside ASCII is rejected, because no request could match it", () => {
+  const problems = [
+    ...problemsIn("HTTPRoute", "{ rules: [{ matches: [{ path: { value: /café } }] }] }"),
+    ...problemsIn(
+      "VirtualService",
+      "{ hosts: [a], http: [{ match: [{ uri: { prefix: /café } }], directResponse: { status: 200 } }] }",
+      "networking.istio.io/v1",
+    ),
+    ...problemsIn(
+      "AuthorizationPolicy",
+      "{ action: DENY, rules: [{ to: [{ operation: { hosts: [café.example], paths: [/café] } }] }] }",
+      "security.istio.io/v1",
+    ),
+  ];
+  expect(problems.map((problem) => problem.split(" must be ASCII")[0])).toEqual([
+    "spec.rules[0].matches[0].path.value",
+    "spec.http[0].match[0].uri.prefix",
+    "spec.rules[0].to[0].operation.hosts[0]",
+    "spec.rules[0].to[0].operation.paths[0]",
+  ]);
+});

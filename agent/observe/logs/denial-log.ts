@@ -10,7 +10,7 @@ import {
   type DecisionRecord,
   hostTag,
 } from "../../api/session/decisions.ts";
-import { bytesOf } from "../../base/bytes.ts";
+import { bytesOf, readText } from "../../base/bytes.ts";
 import { interleave } from "../../base/interleave.ts";
 import type { Log } from "../../base/log.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
@@ -376,11 +376,12 @@ function recordOf({ id, denial, workload, request, version, ...rest }: Entry): D
   };
 }
 
-const decoder = new TextDecoder();
-
 /** Truncates by copying, because a slice would keep the whole string in memory. */
-const truncated = (text: string, charsMax: number): string =>
-  text.length <= charsMax ? text : decoder.decode(bytesOf(text.slice(0, charsMax)));
+function truncated(text: string, charsMax: number): string {
+  if (text.length <= charsMax) return text;
+  const bytes = bytesOf(text.slice(0, charsMax));
+  return readText(bytes, 0, bytes.length);
+}
 
 /** FNV-1a over UTF-16 code units, with a final mix because the low bits select the partition. */
 function hashOf(text: string, seed: number): number {

@@ -28,7 +28,7 @@ export function outputOf(
 const FIELD_VALUE = /^[^\x00-\x1f\x7f]+$/;
 
 function textOf(claim: unknown): string {
-  if (typeof claim === "string") return claim.trim();
+  if (typeof claim === "string") return claim.trim().toWellFormed();
   if (typeof claim === "number" || typeof claim === "boolean") return String(claim);
   return typeof claim === "object" && claim !== null ? base64(JSON.stringify(claim)) : "";
 }

@@ -1,8 +1,10 @@
 // Matches requests and connections against routes, with Istio's VirtualService semantics. The first
 // match wins.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#HTTPMatchRequest
+
 import { RE2JS } from "re2js";
 import { unreachable } from "../../base/assert.ts";
+import { toByteString } from "../../base/bytes.ts";
 import { claimAt, claimMatches } from "../end-user.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import { wildcardMatches } from "../match/hosts.ts";
@@ -140,7 +142,7 @@ export function matchesString(match: StringMatch, value: string | undefined): bo
     case "prefix":
       return value.startsWith(match.value);
     case "regex":
-      return regexOf(match)?.matches(value) ?? false;
+      return regexOf(match)?.matches(toByteString(value)) ?? false;
     case "present":
       return true;
     default:
@@ -237,7 +239,7 @@ function regexOf(match: StringMatch & { is: "regex" }): RE2JS | undefined {
  */
 function compileRegex(pattern: string): RE2JS | undefined {
   try {
-    return RE2JS.compile(pattern);
+    return RE2JS.compile(toByteString(pattern));
   } catch {
     return undefined;
   }

@@ -1,6 +1,8 @@
 // Applies a VirtualService's `rewrite.uriRegexRewrite`. Every match in the path is replaced, and
 // `\1` is a capture group, as in Envoy's regex_rewrite with RE2.
+
 import { type Matcher, RE2JS } from "re2js";
+import { toByteString } from "../../base/bytes.ts";
 import type { Rewrite } from "../routing.ts";
 
 type UriRegex = NonNullable<Rewrite["uriRegex"]>;
@@ -31,7 +33,7 @@ export function rewritePath(rule: UriRegex, path: string): string {
 
 function compile(pattern: string): RE2JS | undefined {
   try {
-    return RE2JS.compile(pattern);
+    return RE2JS.compile(toByteString(pattern));
   } catch {
     return undefined;
   }

@@ -117,12 +117,7 @@ function writeNumber(to: ProtobufWriter, field: number, value: number): void {
   if (value !== 0) to.number(field, value);
 }
 
-/**
- * Writes a string that has one character per byte, as heads are parsed. Invalid UTF-8 is replaced,
- * because readers would reject the whole message. Omits the empty string, which is the default.
- */
-function writeText(to: ProtobufWriter, field: number, latin1: string): void {
-  if (latin1 === "") return;
-  if (!/[\x80-\xff]/.test(latin1)) to.text(field, latin1);
-  else to.text(field, decoder.decode(Uint8Array.from(latin1, (one) => one.charCodeAt(0))));
+/** Omits the empty string, which is the default in proto3. The writer replaces invalid UTF-8. */
+function writeText(to: ProtobufWriter, field: number, text: string): void {
+  if (text !== "") to.text(field, text);
 }

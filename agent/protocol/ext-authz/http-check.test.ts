@@ -63,7 +63,7 @@ test("any other status below 500, including 204, is a denial that goes to the cl
     "HTTP/1.1 302 Found\r\nLocation: /login\r\nx-why: é\r\ntransfer-encoding: chunked\r\n\r\n2\r\ngo\r\n0\r\n\r\n";
   const denied = { is: "denied", status: 302, body: "go" } as const;
   const location = ["location", "/login"] as const;
-  const latin = ["x-why", "\ufffd"] as const;
+  const latin = ["x-why", "\udce9"] as const;
   expect(resultOf(text)).toEqual({ ok: true, value: { ...denied, fields: [location, latin] } });
   const named = { ...FORM, toClientOnDeny: ["x-none"] };
   expect(resultOf(text, named)).toEqual({ ok: true, value: { ...denied, fields: [location] } });

@@ -30,10 +30,7 @@ export interface HttpForm {
 /** Envoy always includes this header, because most providers need it. */
 const ALWAYS_INCLUDED = "authorization";
 
-/**
- * Builds the check request's head, with one character per byte. `host` is used if the client sent
- * none.
- */
+/** Builds the check request's head. `host` is used if the client sent none. */
 export function httpCheckOf(
   { head, target, fields, body, trace = [] }: Omit<Check, "source" | "destination" | "wallMs">,
   form: HttpForm,
@@ -72,7 +69,7 @@ export function readHttpResult(
   if (status === 200 && !isWhole) return err(CUT);
   const fields: Field[] = [];
   for (let i = 0; i < head.fieldCount; i++) {
-    const field = [head.name(i).toLowerCase(), utf8(head.value(i))] as const;
+    const field = [head.name(i).toLowerCase(), head.value(i)] as const;
     if (head.dropped[i] === 0 && isEditable(field[0]) && isFieldValue(field[1])) fields.push(field);
   }
   const named = (patterns: NamePatterns): Field[] =>
@@ -101,11 +98,6 @@ export function readHttpResult(
 }
 
 const decoder = new TextDecoder();
-/** Decodes a value as UTF-8, because it is encoded as UTF-8 when it is written again. */
-const utf8 = (latin1: string): string =>
-  /^[\x20-\x7e]*$/.test(latin1)
-    ? latin1
-    : decoder.decode(Uint8Array.from(latin1, (character) => character.charCodeAt(0)));
 
 export const isNamed = (name: string, patterns: NamePatterns): boolean =>
   patterns.some((pattern) => {

@@ -2,7 +2,7 @@
 // as long as those are. The record is reused, so a message costs no allocation. read-request.ts and
 // read-response.ts fill it; normalize.ts and edit.ts prepare it for the next hop.
 
-import { readLatin1 } from "../../base/bytes.ts";
+import { readLatin1, readText } from "../../base/bytes.ts";
 import { LOWER } from "./grammar.ts";
 import { LastText } from "./last-text.ts";
 
@@ -145,8 +145,9 @@ export class Head {
     );
   }
 
+  /** The value as text. bytesOf() restores its bytes, also if they are not UTF-8. */
   value(index: number): string {
-    return readLatin1(
+    return readText(
       this.bytes,
       this.fields[index * 4 + 2] as number,
       this.fields[index * 4 + 3] as number,
@@ -268,7 +269,7 @@ export class RequestHead extends Head {
   }
 
   get query(): string {
-    return readLatin1(this.bytes, this.queryStart, this.queryEnd);
+    return readText(this.bytes, this.queryStart, this.queryEnd);
   }
 
   /** The path and query as they are forwarded, after normalizeTarget(). */

@@ -1,6 +1,6 @@
 // A one-entry cache of a decoded string, for values that most requests of a thread share. Comparing
 // bytes is cheaper than decoding them, and creates no garbage.
-import { readLatin1 } from "../../base/bytes.ts";
+import { readText } from "../../base/bytes.ts";
 
 /** Longer strings are not cached, because clients control the length. */
 const CACHED_CHARS_MAX = 256;
@@ -8,11 +8,12 @@ const CACHED_CHARS_MAX = 256;
 export class LastText {
   #text = "";
 
-  /** Returns the same result as readLatin1(). */
+  /** Returns the same result as readText(). */
   read(bytes: Uint8Array, start: number, end: number): string {
     if (isText(bytes, start, end, this.#text)) return this.#text;
-    const text = readLatin1(bytes, start, end);
-    if (text.length <= CACHED_CHARS_MAX) this.#text = text;
+    const text = readText(bytes, start, end);
+    // isText() compares characters with bytes, so each character must stand for one byte.
+    if (text.length <= CACHED_CHARS_MAX && text.length === end - start) this.#text = text;
     return text;
   }
 }

@@ -1,7 +1,9 @@
 // Tests strict parsing of HTTP/1 request heads (RFC 9110 and RFC 9112).
+
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
+import { toByteString } from "../../base/bytes.ts";
 import { HEAD_LIMITS, RequestHead } from "./head.ts";
 import { NEED_MORE, refusalOf } from "./parse-error.ts";
 import { isWorthReading, readRequestHead } from "./read-request.ts";
@@ -63,7 +65,7 @@ describe("the request head parser", () => {
       for (let at = 40; at < 70; at++) {
         const value = `${"a".repeat(at)}${String.fromCharCode(byte)}${"~".repeat(70 - at)}`;
         expect(reasonOf(withFields(`x: ${value}\r\n`))).toBe(expected);
-        if (expected === "read") expect(head.joined("x")).toBe(value);
+        if (expected === "read") expect(toByteString(head.joined("x") ?? "")).toBe(value);
       }
     }
   });

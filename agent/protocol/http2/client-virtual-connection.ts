@@ -1,5 +1,6 @@
 // A client-side virtual connection. Each HTTP/1.1 request written to it becomes an HTTP/2 stream,
 // and the response is delivered as HTTP/1.1.
+import { asciiLowerCase } from "../../base/bytes.ts";
 import { type CloseReason, type StreamHandler, UNPROCESSED } from "../../base/net/net.ts";
 import type { RequestHead } from "../http1/head.ts";
 import { InterimAllowance } from "../http1/interim.ts";
@@ -202,4 +203,4 @@ export class ClientVirtualConnection extends VirtualConnection {
 }
 
 const isWebSocket = (head: RequestHead): boolean =>
-  head.value(head.upgradeField).toLowerCase() === "websocket";
+  asciiLowerCase(head.value(head.upgradeField)) === "websocket";

@@ -1,15 +1,15 @@
 // Applies the query parameter mutations of filters. Other parameters keep their
 // spelling and order.
+import { percentEncoded } from "../../base/bytes.ts";
 import { decoded } from "../../policy/jwt/token-locations.ts";
 import type { QueryEdits } from "../../protocol/ext-authz/check.ts";
 
 /**
- * `received` is the path and query, with one character per byte. Names are compared after decoding,
- * so that a client cannot hide one with a different encoding. Applies Envoy's order: set, then
- * remove.
+ * `received` is the path and query. Names are compared after decoding, so that a client cannot hide
+ * one with a different encoding. Applies Envoy's order: set, then remove.
  */
 export function editQuery(received: string, { set, remove }: QueryEdits): string {
-  const target = received.replace(/[\x80-\xff]/g, percent);
+  const target = received.replace(/[\x80-\uffff]+/g, percentEncoded);
   const at = target.indexOf("?");
   const path = at < 0 ? target : target.slice(0, at);
   const given = at < 0 ? [] : target.slice(at + 1).split("&");
@@ -26,11 +26,8 @@ export function editQuery(received: string, { set, remove }: QueryEdits): string
   return query === "" ? path : `${path}?${query}`;
 }
 
-const percent = (byte: string): string => `%${byte.charCodeAt(0).toString(16).toUpperCase()}`;
-
 /**
  * The filter does the percent-encoding. This only encodes characters that would end the parameter
  * or the target.
  */
-const written = (text: string): string =>
-  text.toWellFormed().replace(/[^\x21-\x7e]|[#&=]/gu, encodeURIComponent);
+const written = (text: string): string => text.replace(/[^\x21-\x7e]|[#&=]/gu, percentEncoded);

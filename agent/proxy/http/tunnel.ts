@@ -1,5 +1,6 @@
 // Turns an upgraded request (RFC 9110 7.8) into a relay, which runs for as long as policy allows
 // it.
+import { asciiLowerCase } from "../../base/bytes.ts";
 import { EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { ResponseHead } from "../../protocol/http1/head.ts";
@@ -48,8 +49,7 @@ export const isForwardableStatus = (status: number, accept: string | undefined):
   accept === undefined || status < 200 || status > 299;
 
 const protocolsOf = (list: string): string[] =>
-  list
-    .toLowerCase()
+  asciiLowerCase(list)
     .split(",")
     .map((one) => one.trim())
     .filter((one) => one !== "");

@@ -2,6 +2,7 @@
 // matching request is paused until the provider responds, and then goes through the filter chain
 // again with the result. A timeout, a malformed response and an inconsistent response all count as
 // failures, which deny the request by default.
+import { toByteString } from "../../../base/bytes.ts";
 import type { Clock } from "../../../base/clock.ts";
 import type { Log } from "../../../base/log.ts";
 import { EDIT_HEADROOM, type Stream } from "../../../base/net/net.ts";
@@ -225,8 +226,9 @@ function writeCheck(
   return writeBefore(`${fields.join("\r\n")}\r\n\r\n`, bytes, start - PREFIX_BYTES);
 }
 
-/** Writes one byte per character. */
-function writeBefore(text: string, bytes: Uint8Array, end: number): number {
+/** Writes a head so that it ends at `end`. Returns its start, which is negative if it does not fit. */
+function writeBefore(head: string, bytes: Uint8Array, end: number): number {
+  const text = toByteString(head);
   const start = end - text.length;
   for (let i = 0; start >= 0 && i < text.length; i++) bytes[start + i] = text.charCodeAt(i);
   return start;

@@ -1,7 +1,6 @@
 // External authorization (ext_authz) filter, for AuthorizationPolicies with action CUSTOM. It
 // consults each matching provider in turn, and applies their mutations to the request and to its
 // response. Each provider sees the result of the earlier ones.
-import { bytesOf, readLatin1 } from "../../../base/bytes.ts";
 import type { ExtAuthzRules } from "../../../policy/authorization-rules.ts";
 import { needsExtAuthz } from "../../../policy/authz/authorize.ts";
 import { DEFAULT_RETRY } from "../../../policy/default-route.ts";
@@ -136,7 +135,7 @@ class ExtAuthzFilter implements HttpFilter {
     const check = {
       head,
       target: mutatedTarget(targetWithoutTokens(request, this.#proxy), mutations),
-      fields: mutations.reduce(withMutationAsRead, this.#fieldsOf(request)),
+      fields: mutations.reduce((seen, one) => mutatedFields(seen, one), this.#fieldsOf(request)),
       source: { address: caller.address, port: 0, identity: caller.identity },
       destination: { ...reached, identity: workload.identity },
       wallMs: this.#proxy.deps.clock.wallMs(),
@@ -163,7 +162,7 @@ class ExtAuthzFilter implements HttpFilter {
       ...callerFields(inbound, caller, isForwarded, clientOf(inbound, caller, head)),
       ...(certificate === undefined ? [] : [[CLIENT_CERTIFICATE, certificate] as const]),
     ];
-    return [...fieldsOf(head), ...[...own, ...(added?.fields ?? [])].map(asRead)];
+    return [...fieldsOf(head), ...own, ...(added?.fields ?? [])];
   }
 }
 
@@ -193,20 +192,3 @@ const mutationOf = ({ request, append, query }: Allowed): RequestMutation => ({
 
 const mutatesResponse = ({ response: { set, add, remove } }: Allowed): boolean =>
   set.length + add.length + remove.length > 0;
-
-/** Applies a mutation to fields in parsed form, with one character per byte. */
-const withMutationAsRead = (
-  fields: readonly Field[],
-  { set = [], add = [], append = [], remove = [] }: RequestMutation,
-): readonly Field[] =>
-  mutatedFields(fields, {
-    set: set.map(asRead),
-    add: add.map(asRead),
-    append: append.map(asRead),
-    remove,
-  });
-
-function asRead([name, value]: Field): Field {
-  const bytes = bytesOf(value);
-  return [name, readLatin1(bytes, 0, bytes.length)];
-}

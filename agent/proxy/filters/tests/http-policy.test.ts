@@ -1,5 +1,6 @@
 // Tests routing, limits, authorization, draining and snapshot changes for HTTP, through two data
 // planes.
+
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -13,6 +14,7 @@ import {
   status,
   withRoute,
 } from "../../../../test/support/http/http-conversation.ts";
+import { bytesOfLatin1 } from "../../../../test/support/http/naive-http1.ts";
 import {
   CLIENT_ID,
   cluster,
@@ -59,6 +61,28 @@ describe("routes", () => {
       sendRequest(mesh, "GET / HTTP/1.1\r\nhost: server\r\n\r\n");
       expect(apps[0]?.text).toStartWith(`GET ${target} HTTP/1.1\r\n`);
     }
+  });
+
+  test("a rewrite encodes each byte of the query once, whether or not it is UTF-8", () => {
+    const mesh = withRoute(forwardRoute({ rewrite: { uri: "/new/" } }));
+    const apps = app(mesh, () => undefined);
+    dial(mesh).send(bytesOfLatin1("GET /?a=\xc3\xbc&b=\xfc HTTP/1.1\r\nhost: server\r\n\r\n"));
+    settle(mesh);
+    expect(apps[0]?.text).toStartWith("GET /new/?a=%C3%BC&b=%FC HTTP/1.1\r\n");
+  });
+
+  test("the JSON log shows UTF-8 as text, and replaces other bytes", () => {
+    const mesh = withRoute(forwardRoute(), { accessLog: "on" });
+    app(
+      mesh,
+      responding(() => ok()),
+    );
+    const fields = "host: server\r\nuser-agent: gr\xc3\xbcn gr\xfcn \\udcfc";
+    dial(mesh).send(bytesOfLatin1(`GET /?a=\xc3\xbc HTTP/1.1\r\n${fields}\r\n\r\n`));
+    settle(mesh);
+    expect(mesh.client.records()).toMatchObject([
+      { path: "/?a=ü", user_agent: "grün gr\ufffdn \\udcfc" },
+    ]);
   });
 
   test("a request id that a route sets or removes is not generated again", () => {

@@ -1,7 +1,7 @@
 // Builds HTTP access log records, with the field names of Istio's JSON access log. The request head
 // is copied while it is available, and only if the log is enabled.
 
-import { readLatin1 } from "../../../base/bytes.ts";
+import { readLatin1, readText } from "../../../base/bytes.ts";
 import type { Clock } from "../../../base/clock.ts";
 import type { AccessRecord, LoggedCall } from "../../../base/format/logged-call.ts";
 import type { Stream } from "../../../base/net/net.ts";
@@ -69,7 +69,7 @@ export class RequestEntry {
   }
 
   get path(): string {
-    return withoutTokens(readLatin1(this.request.bytes, this.#targetStart, this.#targetEnd));
+    return withoutTokens(readText(this.request.bytes, this.#targetStart, this.#targetEnd));
   }
 
   get requestId(): string | undefined {

@@ -23,8 +23,7 @@ class EditedFields {
   }
 
   get(name: string): string {
-    const value = this.#changed.has(name) ? this.#changed.get(name) : this.head.joined(name);
-    return value === undefined ? "" : asText(value);
+    return (this.#changed.has(name) ? this.#changed.get(name) : this.head.joined(name)) ?? "";
   }
 
   /** As in Envoy, removals apply before values are computed, and an empty value changes nothing. */
@@ -39,13 +38,6 @@ class EditedFields {
     return filled;
   }
 }
-
-/** Decodes as UTF-8 a field value that was read with one character per byte. */
-const asText = (value: string): string => {
-  // biome-ignore lint/suspicious/noControlCharactersInRegex: what needs no decoding
-  if (/^[\x00-\x7f]*$/.test(value)) return value;
-  return new TextDecoder().decode(Uint8Array.from(value, (char) => char.charCodeAt(0)));
-};
 
 function fill(
   edit: HeaderEdit,

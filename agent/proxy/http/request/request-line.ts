@@ -1,5 +1,6 @@
 // Extracts the method, path and id of a failed request for the flight recorder. They are decoded
 // only after the failure, from bytes that are buffered anyway, so successful requests pay nothing.
+import { readText } from "../../../base/bytes.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
 
 export interface RequestLine {
@@ -24,10 +25,10 @@ export const lineOfHead = (head: RequestHead): RequestLine => ({
  * bytes[start..end) starts with the head as forwarded, so the result includes a route's rewrite.
  */
 export function lineOfBytes(bytes: Uint8Array, start: number, end: number): RequestLine {
-  // readLatin1() would decode a binary body byte by byte, for every failure in a flood.
+  // The body is not decoded, because it may be binary, and a flood has many failures.
   const length = Math.min(end - start, READ_BYTES_MAX);
-  const text = Buffer.from(bytes.buffer, bytes.byteOffset + start, length).toString("latin1");
-  const [head = ""] = text.split("\r\n\r\n", 1);
+  const headEnd = Buffer.from(bytes.buffer, bytes.byteOffset + start, length).indexOf("\r\n\r\n");
+  const head = readText(bytes, start, start + (headEnd < 0 ? length : headEnd));
   const [, method, path] = /^([^ ]+) ([^ ?]*)/.exec(head) ?? [];
   return { method, path, requestId: /\r\nx-request-id:[ \t]*([^\r]*)/i.exec(head)?.[1] };
 }

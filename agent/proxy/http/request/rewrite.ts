@@ -1,6 +1,6 @@
 // Applies a VirtualService `rewrite` as Istio does: `uri` replaces the matched prefix, or the whole
 // path for other kinds of match.
-import { bytesOf } from "../../../base/bytes.ts";
+import { bytesOf, percentEncoded } from "../../../base/bytes.ts";
 import { rewritePath } from "../../../policy/lookup/rewrite-path.ts";
 import type { HttpMatch, Rewrite } from "../../../policy/routing.ts";
 import type { RequestRewrite } from "../../../protocol/http1/edit.ts";
@@ -42,8 +42,7 @@ function targetOf(
  * Percent-encodes spaces, line ends, `#` and non-ASCII, so that a resource cannot inject them into
  * a request line.
  */
-export const asTarget = (text: string): string =>
-  text.toWellFormed().replace(/[^\x21-\x7e]|#/gu, encodeURIComponent);
+export const asTarget = (text: string): string => text.replace(/[^\x21-\x7e]|#/gu, percentEncoded);
 
 /**
  * Replaces the matched prefix of the path with `uri`, or the whole path if the match was not a

@@ -123,7 +123,7 @@ test("query changes reach the app and the next provider", () => {
     ],
     ["/a?a=1", [["a", "2"]], ["a"], "/a"],
     ["/a?b=%zz&&c", [], ["a"], "/a?b=%zz&&c"],
-    ["/a?\xc3\xa9=1&b=\xe9", [], ["é"], "/a?b=%E9"],
+    ["/a?é=1&b=\udce9", [], ["é"], "/a?b=%E9"],
   ] as const)
     expect([target, editQuery(target, { set, remove })]).toEqual([target, becomes]);
 
