@@ -2,7 +2,7 @@
 import type { EndUser } from "./end-user.ts";
 
 /** The request attributes that policies can read. The proxy decodes each one lazily. */
-export interface RequestView {
+export interface RequestView extends HeaderReader {
   readonly method: string;
   /** Normalised path with query, as it will be forwarded. */
   readonly path: string;
@@ -16,8 +16,40 @@ export interface RequestView {
   readonly user?: EndUser | undefined;
   /** Names of the headers that filters added. */
   readonly addedNames?: readonly string[] | undefined;
+}
+
+export interface HeaderReader {
   /** Values of a repeated field joined with "," (RFC 9110 5.3); undefined when absent. */
   header(lowerCaseName: string): string | undefined;
+  /** The value of each field line with that name. Allocates, so use repeatedValues() per request. */
+  headerValues(lowerCaseName: string): readonly string[];
+}
+
+/** Reads headers from a list of field lines, whose names are in lower case. */
+export function headerReader(
+  fields: readonly (readonly [name: string, value: string])[],
+): HeaderReader {
+  const byName = Map.groupBy(fields, ([name]) => name);
+  const headerValues = (name: string): string[] =>
+    byName.get(name)?.map(([, value]) => value) ?? [];
+  return {
+    header: (name) => (byName.has(name) ? headerValues(name).join(",") : undefined),
+    headerValues,
+  };
+}
+
+/**
+ * Returns the separate values of a header that has several field lines, and otherwise undefined.
+ * `joined` is the result of header(). Without a comma in it, this allocates nothing.
+ */
+export function repeatedValues(
+  request: HeaderReader,
+  lowerCaseName: string,
+  joined: string | undefined,
+): readonly string[] | undefined {
+  if (joined?.includes(",") !== true) return undefined;
+  const values = request.headerValues(lowerCaseName);
+  return values.length > 1 ? values : undefined;
 }
 
 /** The authenticated peer of the connection. */

@@ -1,8 +1,10 @@
 // Tests the dashboard's view of denied requests, and the policy edits that it suggests.
+
 import { beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
 import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
 import { authorizeRequest } from "../../agent/policy/authz/authorize.ts";
+import { headerReader } from "../../agent/policy/request-view.ts";
 import { documentOf } from "../../test/support/server/pushed-mesh.ts";
 import { identityOf, RecordedMesh, refusalOf } from "../../test/support/server/recorded-mesh.ts";
 import { refusalPage, refusalRows } from "./denial-view.ts";
@@ -33,7 +35,7 @@ function admitted(): string[] {
   return calls.filter((call) => {
     const [who = "", method = "", path = "", port] = call.split(" ");
     const identity = who === "plaintext" ? undefined : identityOf(who);
-    const request = { method, path, authority: "pay", scheme: "http", header: () => undefined };
+    const request = { method, path, authority: "pay", scheme: "http", ...headerReader([]) };
     const to = { address: "10.0.0.2", port: Number(port) };
     return authorizeRequest(authorization, { identity, address: "10.0.0.1" }, to, request).allowed;
   });

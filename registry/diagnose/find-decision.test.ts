@@ -1,5 +1,6 @@
 // Tests the lookup of a denial by its id: from the operator to the host that made the decision and
 // back, over real sessions.
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type {
   AuditResponse,
@@ -11,6 +12,7 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { DenialLog } from "../../agent/observe/logs/denial-log.ts";
 import type { Authorization } from "../../agent/policy/authorization-rules.ts";
 import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
+import { headerReader } from "../../agent/policy/request-view.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
 import { serverWorkload, snapshot } from "../../test/support/mesh/mesh-fixture.ts";
 import { apiRequest } from "../../test/support/server/config-server-client.ts";
@@ -41,7 +43,7 @@ function replyOf(host: string, position: Position, authorization = DENY_ALL): De
       path: "/a",
       authority: "web",
       scheme: "http",
-      header: () => undefined,
+      ...headerReader([]),
     },
   });
   const found = denials.find(id);

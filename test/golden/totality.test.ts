@@ -46,6 +46,7 @@ const REQUEST: RequestView = {
   authority: "reviews",
   scheme: "http",
   header: () => "a",
+  headerValues: () => ["a"],
 };
 const CALLER = { identity: "spiffe://lab/ns/default/sa/a", address: "10.0.0.1" };
 const REACHED = { port: 80, address: "10.0.0.1" };

@@ -82,7 +82,7 @@ export const httpMatch = fields({
   headers: headerMatches
     .optional()
     .describe(
-      "Matches by case-insensitive header name. `{}` only requires the header to be present. `@request.auth.claims.NAME` matches a claim of the end user's JWT, and `[A][B]` selects claim B inside A. Claims require a RequestAuthentication for the calling workload.",
+      "Matches by case-insensitive header name. A repeated header matches if one of its lines does. `{}` only requires the header to be present. `@request.auth.claims.NAME` matches a claim of the end user's JWT, and `[A][B]` selects claim B inside A. Claims require a RequestAuthentication for the calling workload.",
     ),
   withoutHeaders: headerMatches
     .optional()

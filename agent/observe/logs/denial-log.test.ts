@@ -1,9 +1,11 @@
 // Tests the bounded log of denied requests that `explain` reads.
+
 import { describe, expect, test } from "bun:test";
 import { serverWorkload } from "../../../test/support/mesh/mesh-fixture.ts";
 import { hostTag, tagOf } from "../../api/session/decisions.ts";
 import { type LogFields, SILENT_LOG } from "../../base/log.ts";
 import type { RequestView } from "../../policy/request-view.ts";
+import { headerReader } from "../../policy/request-view.ts";
 import { type Denial, DenialLog } from "./denial-log.ts";
 
 const when = (...names: string[]) =>
@@ -21,7 +23,7 @@ const request = (path: string, headers: Record<string, string> = {}): RequestVie
   path,
   authority: "server",
   scheme: "http",
-  header: (name) => headers[name],
+  ...headerReader(Object.entries(headers)),
 });
 
 const WORKLOAD = server();
@@ -148,6 +150,17 @@ describe("a recorded request", () => {
       "x-long",
     ]);
     expect(JSON.stringify(found?.record)).not.toContain("s3cret");
+  });
+
+  test("records each line of a repeated header, so that `explain` evaluates the same values", () => {
+    const { denials } = new Fixture();
+    const lines = [
+      ["x-team", "blue"],
+      ["x-team", "red"],
+    ] as const;
+    const repeated = { ...request("/a"), ...headerReader(lines) };
+    const id = denials.record(denial({ workload: server("x-team"), request: repeated }));
+    expect(denials.find(id)?.record.request?.headers).toEqual(lines);
   });
 });
 

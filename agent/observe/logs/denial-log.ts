@@ -216,11 +216,13 @@ export class DenialLog {
     if (authority.length > HOST_CHARS_MAX) notRecorded.push(":authority");
     const headers: [string, string][] = [];
     for (const name of workload === undefined ? [] : this.#policyHeadersOf(workload)) {
-      const value = request.header(name);
-      if (value === undefined) continue;
+      const lines = request.headerValues(name);
+      if (lines.length === 0) continue;
       const isKept =
-        headers.length < HEADERS_MAX && value.length <= VALUE_CHARS_MAX && !SECRET.test(name);
-      if (isKept) headers.push([name, value]);
+        headers.length + lines.length <= HEADERS_MAX &&
+        lines.every((value) => value.length <= VALUE_CHARS_MAX) &&
+        !SECRET.test(name);
+      if (isKept) for (const value of lines) headers.push([name, value]);
       else notRecorded.push(name);
     }
     recordClaims(request, workload, headers, notRecorded);

@@ -1,7 +1,9 @@
 // Tests evaluation of compiled AuthorizationPolicies for requests and connections.
+
 import { describe, expect, test } from "bun:test";
 import type { Authorization, AuthorizationRule } from "../authorization-rules.ts";
 import type { Caller, RequestView } from "../request-view.ts";
+import { headerReader } from "../request-view.ts";
 import { authorizeConnection, authorizeRequest, isOpen } from "./authorize.ts";
 import { matchesPattern } from "./patterns.ts";
 
@@ -14,7 +16,7 @@ const GET: RequestView = {
   path: "/reviews/1?x=/admin",
   authority: "Reviews:9080",
   scheme: "http",
-  header: (name) => (name === "x-team" ? "blue" : undefined),
+  ...headerReader([["x-team", "blue"]]),
 };
 
 const rule = (given: Partial<AuthorizationRule> = {}): AuthorizationRule => ({

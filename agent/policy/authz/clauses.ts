@@ -14,7 +14,7 @@ import { claimAt, claimMatches, type EndUser, isAnyPrincipal, principalText } fr
 import type { InboundPort } from "../local-workload.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import { comparedHost } from "../match/hosts.ts";
-import type { Caller, RequestView } from "../request-view.ts";
+import { type Caller, type RequestView, repeatedValues } from "../request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { clientAddress } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
@@ -56,7 +56,8 @@ export function ruleMiss(
   if (action === "allow" && input.request === undefined && needsHttp(rule)) return "http";
   if (from.length > 0 && !isAnySource(from, input)) return "from";
   if (to.length > 0 && !isAnyOperation(to, input)) return "to";
-  for (const condition of when) if (conditionMiss(condition, input) !== undefined) return "when";
+  for (const condition of when)
+    if (conditionMiss(condition, input, action) !== undefined) return "when";
   return undefined;
 }
 
@@ -180,6 +181,7 @@ function hostMiss(
 export function conditionMiss(
   { key, values, notValues }: ConditionMatch,
   input: AuthzInput,
+  action: Action,
 ): ConditionClause | undefined {
   if (key.is === "claim" || key.is === "request.auth.principal") {
     if (input.request === undefined) return undefined;
@@ -187,7 +189,6 @@ export function conditionMiss(
     if (values !== undefined && !userMatches(key, values, user)) return "values";
     return notValues !== undefined && userMatches(key, notValues, user) ? "notValues" : undefined;
   }
-  if (key.is === "header" && input.request === undefined) return undefined;
   const value = conditionValue(key, input);
   switch (key.is) {
     case "source.ip":
@@ -195,7 +196,10 @@ export function conditionMiss(
     case "destination.ip":
       return blockMiss(values, notValues, value ?? "");
     case "header":
-      return valueMiss(values, notValues, value, matchesPresent);
+      return (
+        input.request &&
+        headerMiss(values, notValues, value, repeatedValues(input.request, key.name, value), action)
+      );
     case "source.namespace":
       return valueMiss(values, notValues, value, matchesAnywhere);
     case "source.serviceAccount":
@@ -203,6 +207,25 @@ export function conditionMiss(
     default:
       return valueMiss(values, notValues, value);
   }
+}
+
+/**
+ * An app may read any one line of a repeated header, or the lines joined (ADR 101). An ALLOW
+ * condition must hold for each of these values, and a DENY condition for one of them.
+ */
+function headerMiss(
+  values: Patterns | undefined,
+  notValues: Patterns | undefined,
+  joined: string | undefined,
+  lines: readonly string[] | undefined,
+  action: Action,
+): ConditionClause | undefined {
+  if (lines === undefined) return valueMiss(values, notValues, joined, matchesPresent);
+  const misses = [joined, ...lines].map((value) =>
+    valueMiss(values, notValues, value, matchesPresent),
+  );
+  if (action === "deny" && misses.includes(undefined)) return undefined;
+  return misses.find((miss) => miss !== undefined);
 }
 
 function userMatches(

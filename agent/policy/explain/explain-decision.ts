@@ -1,4 +1,5 @@
 // Explains a recorded denial, under the policies that made it and under the current ones.
+
 import {
   DECISION_RESPONSE_CHARS_MAX,
   type DecisionRecord,
@@ -10,6 +11,7 @@ import { userIn } from "../authz/recorded-claims.ts";
 import { portOf } from "../gateway-ports.ts";
 import type { InboundPort, LocalWorkload } from "../local-workload.ts";
 import type { RequestView } from "../request-view.ts";
+import { headerReader } from "../request-view.ts";
 import type { Snapshot } from "../snapshot.ts";
 import { denialMessage } from "./denial-messages.ts";
 import { explain, limitPath } from "./explain.ts";
@@ -80,9 +82,8 @@ function inputOf({ from, to, request }: DecisionRecord, port: InboundPort): Expl
 
 function viewOf(request: NonNullable<DecisionRecord["request"]>): RequestView {
   const { method, path, host: authority } = request;
-  const fields = new Map(request.headers);
   const user = userIn(request.headers);
-  return { method, path, authority, scheme: "http", user, header: (name) => fields.get(name) };
+  return { method, path, authority, scheme: "http", user, ...headerReader(request.headers) };
 }
 
 /** Unrecorded values may leave the matching rule uncertain, but the denial itself is certain. */

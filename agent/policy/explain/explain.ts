@@ -270,7 +270,7 @@ function policyStep(
   const ordered = [...indices.filter(isMatch), ...indices.filter((i) => !isMatch(i))];
   const rules = ordered.slice(0, rulesMax).flatMap((i) => {
     const [rule, found] = [policy.rules[i], outcomes[i]];
-    return rule && found ? traceRule(rule, `spec.rules[${i}]`, found, input) : [];
+    return rule && found ? traceRule(rule, `spec.rules[${i}]`, found, input, action) : [];
   });
   return {
     kind: "AuthorizationPolicy",

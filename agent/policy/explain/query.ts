@@ -16,6 +16,7 @@ import type { InboundPort } from "../local-workload.ts";
 import { canonicalAddress } from "../match/address-block.ts";
 import { isMeshHost } from "../match/hosts.ts";
 import type { Caller, RequestView } from "../request-view.ts";
+import { headerReader } from "../request-view.ts";
 import {
   type CompiledWorkload,
   type Directory,
@@ -287,17 +288,12 @@ function requestWith(
   method = "GET",
   path = "/",
 ): Omit<RequestView, "authority"> {
-  const fields = new Map<string, string>();
-  for (const [name, value] of headers) {
-    const before = fields.get(name.toLowerCase());
-    fields.set(name.toLowerCase(), before === undefined ? value : `${before},${value}`);
-  }
   return {
     method,
     path,
     scheme: "http",
     user: userIn(headers),
-    header: (name) => fields.get(name),
+    ...headerReader(headers.map(([name, value]) => [name.toLowerCase(), value])),
   };
 }
 

@@ -15,6 +15,7 @@ import type {
   SourceMatch,
 } from "../authorization-rules.ts";
 import {
+  type Action,
   barePath,
   conditionMiss,
   conditionValue,
@@ -39,6 +40,7 @@ export function traceRule(
   path: string,
   outcome: RuleOutcome,
   input: ExplainInput,
+  action: Action,
 ): RuleTrace {
   switch (outcome.is) {
     case "match":
@@ -46,13 +48,18 @@ export function traceRule(
     case "unknown":
       return { path, outcome: "unknown", clauses: unrecordedClauses(rule, input) };
     case "no_match":
-      return { path, outcome: "no_match", clauses: missesOf(rule, outcome.part, input) };
+      return { path, outcome: "no_match", clauses: missesOf(rule, outcome.part, input, action) };
     default:
       return unreachable(outcome);
   }
 }
 
-function missesOf(rule: AuthorizationRule, part: RulePart, input: ExplainInput): ClauseMiss[] {
+function missesOf(
+  rule: AuthorizationRule,
+  part: RulePart,
+  input: ExplainInput,
+  action: Action,
+): ClauseMiss[] {
   switch (part) {
     case "http":
       return [HTTP_ONLY];
@@ -61,7 +68,7 @@ function missesOf(rule: AuthorizationRule, part: RulePart, input: ExplainInput):
     case "to":
       return operationMisses(rule.to, input);
     case "when":
-      return firstCondition(rule.when, input);
+      return firstCondition(rule.when, input, action);
     default:
       return unreachable(part);
   }
@@ -133,9 +140,13 @@ export const operationMisses = (to: readonly OperationMatch[], input: ExplainInp
     return clauseMiss(`to[${i}].operation.${clause}`, operation[clause] ?? [], actual);
   });
 
-function firstCondition(when: readonly ConditionMatch[], input: ExplainInput): ClauseMiss[] {
+function firstCondition(
+  when: readonly ConditionMatch[],
+  input: ExplainInput,
+  action: Action,
+): ClauseMiss[] {
   for (const [i, condition] of when.entries()) {
-    const clause = conditionMiss(condition, input);
+    const clause = conditionMiss(condition, input, action);
     if (clause === undefined) continue;
     if (isUnrecorded(condition, input.notRecorded)) continue;
     const path = `when[${i}].${clause} of ${keyText(condition.key)}`;
@@ -150,6 +161,8 @@ function keyText(key: ConditionMatch["key"]): string {
 }
 
 function actualValueOf(key: ConditionMatch["key"], input: ExplainInput): string {
+  const lines = key.is === "header" ? (input.request?.headerValues(key.name) ?? []) : [];
+  if (lines.length > 1) return `${lines.length} lines: ${lines.join(" and ")}`;
   const value = conditionValue(key, input);
   const isThere = value !== undefined && (value !== "" || key.is === "header");
   if (isThere) return value;

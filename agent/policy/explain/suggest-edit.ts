@@ -261,14 +261,15 @@ function valueFor(
 function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
   if (ruleOutcome({ ...rule, when: [] }, input, "allow").is !== "match") return undefined;
   const missing = rule.when.flatMap((one, i) =>
-    conditionMiss(one, input) === undefined ? [] : [[one, i] as const],
+    conditionMiss(one, input, "allow") === undefined ? [] : [[one, i] as const],
   );
   const [first, ...more] = missing;
   if (first === undefined || more.length > 0) return undefined;
   const [condition, i] = first;
   if (rule.when.some((one) => isUnrecorded(one, input.notRecorded))) return undefined;
-  if (conditionMiss(condition, input) !== "values") return undefined;
-  if (conditionMiss({ ...condition, values: undefined }, input) !== undefined) return undefined;
+  if (conditionMiss(condition, input, "allow") !== "values") return undefined;
+  if (conditionMiss({ ...condition, values: undefined }, input, "allow") !== undefined)
+    return undefined;
   const value = literalConditionValue(condition, input);
   const widens = (path: string): string => `all clients that ${path} names, with that value`;
   return value === undefined ? undefined : { path: `when[${i}].values`, value, widens };
@@ -276,12 +277,13 @@ function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | unde
 
 /**
  * Only header and SNI conditions are extended, because sources and destinations have their own
- * fields in `from` and `to`.
+ * fields in `from` and `to`. One more value cannot admit a repeated header.
  */
-const literalConditionValue = ({ key }: ConditionMatch, input: ExplainInput): string | undefined =>
-  key.is === "header" || key.is === "connection.sni"
-    ? literal(conditionValue(key, input))
-    : undefined;
+function literalConditionValue({ key }: ConditionMatch, input: ExplainInput): string | undefined {
+  if (key.is !== "header" && key.is !== "connection.sni") return undefined;
+  const lines = key.is === "header" ? (input.request?.headerValues(key.name) ?? []) : [];
+  return lines.length > 1 ? undefined : literal(conditionValue(key, input));
+}
 
 /** Builds a new rule that allows only this call. */
 function ownRule({ namespace, authorization }: CalledWorkload, input: ExplainInput): Part {

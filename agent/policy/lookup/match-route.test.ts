@@ -1,8 +1,10 @@
 // Tests matching HTTP and TCP routes, and choosing weighted destinations.
+
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { NO_HEADERS } from "../default-route.ts";
 import type { RequestView } from "../request-view.ts";
+import { headerReader } from "../request-view.ts";
 import type { HttpMatch, HttpRoute, StringMatch } from "../routing.ts";
 import type { ServicePort, Snapshot } from "../snapshot.ts";
 import { matchesHttp, pickDestination, routeHttp, routeTcp } from "./match-route.ts";
@@ -13,7 +15,7 @@ const request = (given: Partial<RequestView> & { headers?: Record<string, string
   path: "/",
   authority: "reviews:9080",
   scheme: "http",
-  header: (name: string) => given.headers?.[name],
+  ...headerReader(Object.entries(given.headers ?? {})),
   ...given,
 });
 

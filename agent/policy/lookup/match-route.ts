@@ -8,7 +8,7 @@ import { toByteString } from "../../base/bytes.ts";
 import { claimAt, claimMatches } from "../end-user.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import { wildcardMatches } from "../match/hosts.ts";
-import type { RequestView } from "../request-view.ts";
+import { type RequestView, repeatedValues } from "../request-view.ts";
 import type {
   ClaimMatch,
   Destination,
@@ -164,16 +164,28 @@ function matchesUri({ uri, ignoreUriCase }: HttpMatch, path: string): boolean {
 function matchesHeaders(match: HttpMatch, request: RequestView): boolean {
   if (match.headers !== undefined)
     for (const header of match.headers)
-      if (!matchesString(header.match, request.header(header.name))) return false;
+      if (!matchesHeader(header, request, request.header(header.name))) return false;
   if (match.withoutHeaders !== undefined)
     for (const header of match.withoutHeaders) if (isThere(header, request)) return false;
   return true;
 }
 
 /** For `withoutHeaders`, Istio treats an absent header as empty, except in a presence match. */
-function isThere({ name, match }: NamedMatch, request: RequestView): boolean {
-  const value = request.header(name);
-  return matchesString(match, match.is === "present" ? value : (value ?? ""));
+function isThere(header: NamedMatch, request: RequestView): boolean {
+  const value = request.header(header.name);
+  return matchesHeader(header, request, header.match.is === "present" ? value : (value ?? ""));
+}
+
+/** A repeated header matches if one of its lines does, as in Envoy 1.39 and later. */
+function matchesHeader(
+  { name, match }: NamedMatch,
+  request: RequestView,
+  joined: string | undefined,
+): boolean {
+  const lines = repeatedValues(request, name, joined);
+  if (lines === undefined) return matchesString(match, joined);
+  for (const line of lines) if (matchesString(match, line)) return true;
+  return false;
 }
 
 function hasClaim({ path, match }: ClaimMatch, { user }: RequestView): boolean {

@@ -1,8 +1,10 @@
 // Tests the path index over HTTP routes.
+
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { NO_HEADERS } from "../default-route.ts";
 import type { RequestView } from "../request-view.ts";
+import { headerReader } from "../request-view.ts";
 import type { HttpMatch, HttpRoute } from "../routing.ts";
 import { routeIn } from "./match-route.ts";
 import { RouteIndex } from "./route-index.ts";
@@ -12,7 +14,7 @@ const request = (path: string): RequestView => ({
   path,
   authority: "a",
   scheme: "http",
-  header: () => undefined,
+  ...headerReader([]),
 });
 const route = (match: HttpMatch, i: number): HttpRoute => ({
   name: `${i}`,

@@ -156,7 +156,7 @@ export class Head {
 
   /**
    * Returns all values of a name joined with "," (RFC 9110 5.3), or undefined if absent. As in
-   * Envoy's matching, there is no space.
+   * Envoy, there is no space.
    */
   joined(lowerName: string): string | undefined {
     let at = this.find(lowerName);
@@ -166,6 +166,14 @@ export class Head {
       text += `,${this.value(at)}`;
     }
     return text;
+  }
+
+  /** Returns the value of each field with that name. */
+  values(lowerName: string): string[] {
+    const values: string[] = [];
+    for (let at = this.find(lowerName); at >= 0; at = this.find(lowerName, at + 1))
+      values.push(this.value(at));
+    return values;
   }
 
   /** Returns the value of a dropped field. Undefined unless exactly one has exactly that name. */

@@ -118,6 +118,10 @@ class MutatedView implements RequestView {
   header(name: string): string | undefined {
     return mutatedHeader(name, this.#request.header(name), this.#mutations);
   }
+
+  headerValues(name: string): readonly string[] {
+    return mutatedValues(name, this.#request.headerValues(name), this.#mutations);
+  }
 }
 
 /** Returns a header's joined values after the mutations. Undefined means absent. */
@@ -126,10 +130,18 @@ export function mutatedHeader(
   value: string | undefined,
   mutations: readonly RequestMutation[],
 ): string | undefined {
-  const before: readonly HeaderField[] = value === undefined ? [] : [[name, value]];
-  const fields = mutations.reduce((seen, one) => mutatedFields(seen, one), before);
-  const values = fields.filter(([one]) => one === name).map(([, one]) => one);
+  const values = mutatedValues(name, value === undefined ? [] : [value], mutations);
   return values.length === 0 ? undefined : values.join(",");
+}
+
+function mutatedValues(
+  name: string,
+  values: readonly string[],
+  mutations: readonly RequestMutation[],
+): readonly string[] {
+  const before: readonly HeaderField[] = values.map((value) => [name, value]);
+  const fields = mutations.reduce((seen, one) => mutatedFields(seen, one), before);
+  return fields.filter(([one]) => one === name).map(([, value]) => value);
 }
 
 /** Returns the path and query after the mutations. */

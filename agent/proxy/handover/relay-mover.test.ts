@@ -12,15 +12,18 @@ import {
 } from "../../../test/support/mesh/mesh-fixture.ts";
 import type { MovingHost } from "../../../test/support/mesh/moving-host.ts";
 import { type Kind, MovingMesh, type Pair } from "../../../test/support/mesh/moving-mesh.ts";
-import { concat } from "../../base/bytes.ts";
+import { bytesOf, concat } from "../../base/bytes.ts";
 import type { MovedLink } from "../../base/net/relay-state.ts";
+import { HEAD_LIMITS, RequestHead } from "../../protocol/http1/head.ts";
+import { readRequestHead } from "../../protocol/http1/read-request.ts";
 import {
   CONTROL,
   type Resume,
   writeControl,
   writeResume,
 } from "../../protocol/mesh/tcp/control-frame.ts";
-import { viewOf } from "../http/request/head-view.ts";
+import { mutatedView } from "../filters/mutations.ts";
+import { HeadView, storedView, viewOf } from "../http/request/head-view.ts";
 
 const RESET = { is: "failed", code: "ECONNRESET" } as const;
 const KEPT_AFTER_MS = 3_500;
@@ -390,16 +393,19 @@ test("a link that stays in a replaced process survives its peer's restart", () =
 });
 
 test("a header that ext_authz removed from a tunnel's request is still absent after a move", () => {
-  const line = { method: "GET", path: "/", authority: "server", scheme: "http" };
-  const view = viewOf({
-    ...line,
-    fields: [
-      ["x-role", undefined],
-      ["x-team", "a"],
-    ],
-  });
+  const head = new RequestHead();
+  const bytes = bytesOf(
+    "GET / HTTP/1.1\r\nhost: server\r\nx-role: a\r\nx-team: a\r\nx-team: b\r\n\r\n",
+  );
+  readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS);
+  const view = storedView(new HeadView(head), (seen) =>
+    mutatedView(seen, [{ remove: ["x-role"] }]),
+  );
   const moved = viewOf(JSON.parse(JSON.stringify(view.facts())));
-  expect([moved.header("x-role"), moved.header("x-team")]).toStrictEqual([undefined, "a"]);
+  expect([moved.header("x-role"), moved.headerValues("x-team")]).toStrictEqual([
+    undefined,
+    ["a", "b"],
+  ]);
 });
 
 test("offsets beyond 4 GiB are compared exactly", () => {

@@ -1,9 +1,11 @@
 // Runs `meshctl import consul`, and authorizes requests against the result with the agent's own
 // compiler and policy engine.
+
 import fc from "fast-check";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { authorizeConnection, authorizeRequest } from "../../../agent/policy/authz/authorize.ts";
 import { reachedPort } from "../../../agent/policy/authz/clauses.ts";
+import { headerReader } from "../../../agent/policy/request-view.ts";
 import type { Loss } from "../../../cli/import/consul/losses.ts";
 import { type CliResult, meshctl } from "../base/cli-terminal.ts";
 import { compileFor, readAll } from "../gateway/gateway-mesh.ts";
@@ -76,9 +78,13 @@ export function authorizerOf(
       reachedPort(port),
     ] as const;
     if (call === undefined) return authorizeConnection(...args).allowed;
-    const header = (name: string) => call.headers[name];
-    return authorizeRequest(...args, { ...call, authority: destination, scheme: "http", header })
-      .allowed;
+    const headers = headerReader(Object.entries(call.headers));
+    return authorizeRequest(...args, {
+      ...call,
+      authority: destination,
+      scheme: "http",
+      ...headers,
+    }).allowed;
   };
 }
 

@@ -1,4 +1,5 @@
 // Fixed and random policies and requests, shared by the tests of authorization and of `explain`.
+
 import fc from "fast-check";
 import type { AuthorizationPolicySpec } from "../../../agent/api/security/security.ts";
 import type { Authorization } from "../../../agent/policy/authorization-rules.ts";
@@ -13,6 +14,7 @@ import {
 import type { ExtAuthzProvider } from "../../../agent/policy/ext-authz-provider.ts";
 import type { InboundPort } from "../../../agent/policy/local-workload.ts";
 import type { Caller, RequestView } from "../../../agent/policy/request-view.ts";
+import { headerReader } from "../../../agent/policy/request-view.ts";
 
 export const PORT: InboundPort = {
   appAddress: "10.0.0.5",
@@ -91,7 +93,7 @@ export const request = (
   path: "/reviews/1",
   authority: "reviews:9080",
   scheme: "http",
-  header: (name: string) => parts.headers?.[name],
+  ...headerReader(Object.entries(parts.headers ?? {})),
   ...parts,
 });
 

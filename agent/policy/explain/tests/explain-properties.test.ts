@@ -157,6 +157,7 @@ const hidden = (
         path: notRecorded.includes(PATH) ? view.path.slice(0, 3) : view.path,
         authority: notRecorded.includes(AUTHORITY) ? view.authority.slice(0, 2) : view.authority,
         header: (name) => (notRecorded.includes(name) ? undefined : view.header(name)),
+        headerValues: (name) => (notRecorded.includes(name) ? [] : view.headerValues(name)),
       };
 
 function afterChanges(specs: Policies, changes: ReturnType<typeof explain>["admit"]): Policies {

@@ -1,6 +1,6 @@
 // The current request as policies see it. Fields are decoded from the head lazily.
 import type { EndUser } from "../../../policy/end-user.ts";
-import type { RequestView } from "../../../policy/request-view.ts";
+import { type HeaderReader, headerReader, type RequestView } from "../../../policy/request-view.ts";
 import type { HeaderField } from "../../../policy/routing.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
 
@@ -43,6 +43,10 @@ export class HeadView implements RequestView {
     const added = this.#added?.fields.find(([name]) => name === lowerCaseName);
     return added?.[1] ?? this.head.joined(lowerCaseName);
   }
+  headerValues(lowerCaseName: string): readonly string[] {
+    const added = this.#added?.fields.find(([name]) => name === lowerCaseName);
+    return added === undefined ? this.head.values(lowerCaseName) : [added[1]];
+  }
 
   /**
    * Sets the request's end user and added fields. Must be called for every request, because the
@@ -55,11 +59,8 @@ export class HeadView implements RequestView {
 }
 
 /** A request as JSON. */
-export interface RequestFacts extends Omit<RequestView, "header"> {
-  /**
-   * Names are in lower case. An absent field has no entry, because JSON would turn its value into
-   * null.
-   */
+export interface RequestFacts extends Omit<RequestView, keyof HeaderReader> {
+  /** One entry for each field line. Names are in lower case. */
   readonly fields: readonly HeaderField[];
 }
 
@@ -67,19 +68,9 @@ export interface StoredView extends RequestView {
   facts(): RequestFacts;
 }
 
-type MaybeField = readonly [name: string, value: string | undefined];
-
-export function viewOf({
-  fields: pairs,
-  ...line
-}: Omit<RequestFacts, "fields"> & { readonly fields: readonly MaybeField[] }): StoredView {
-  const fields = new Map<string, string>();
-  for (const [name, value] of pairs) if (value !== undefined) fields.set(name, value);
-  return {
-    ...line,
-    header: (name) => fields.get(name),
-    facts: () => ({ ...line, fields: [...fields] }),
-  };
+export function viewOf(facts: RequestFacts): StoredView {
+  const { fields, ...line } = facts;
+  return { ...line, ...headerReader(fields), facts: () => facts };
 }
 
 /**
@@ -91,15 +82,16 @@ export function storedView(
   changed?: (request: RequestView) => RequestView,
 ): StoredView {
   const { head, method, path, authority, scheme, user } = view;
-  const fields = new Map<string, string | undefined>(view.added?.fields);
-  for (let i = 0; i < head.fieldCount; i++) {
-    const name = head.name(i).toLowerCase();
-    if (!fields.has(name)) fields.set(name, head.joined(name));
-  }
-  const stored = viewOf({ method, path, authority, scheme, user, fields: [...fields] });
+  const names = (view.added?.fields ?? []).map(([name]) => name);
+  for (let i = 0; i < head.fieldCount; i++) names.push(head.name(i).toLowerCase());
+  const stored = viewOf({ method, path, authority, scheme, user, fields: fieldsOf(view, names) });
   const seen = changed?.(stored);
   if (seen === undefined) return stored;
-  const names = [...fields.keys(), ...(seen.addedNames ?? [])];
-  const edited = names.map((name) => [name, seen.header(name)] as const);
-  return viewOf({ method, path: seen.path, authority, scheme, user, fields: edited });
+  const fields = fieldsOf(seen, [...names, ...(seen.addedNames ?? [])]);
+  return viewOf({ method, path: seen.path, authority, scheme, user, fields });
 }
+
+const fieldsOf = (request: HeaderReader, names: readonly string[]): HeaderField[] =>
+  [...new Set(names)].flatMap((name) =>
+    request.headerValues(name).map((value): HeaderField => [name, value]),
+  );
