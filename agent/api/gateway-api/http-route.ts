@@ -35,7 +35,7 @@ function checkRegex({ type, value = "" }: Compared, report: Report): void {
 }
 
 /** Patterns that can never match, because request paths are normalised before routing. */
-const UNNORMALIZED_PATH = /\/\/|\/\.{1,2}(?:\/|$)|%2f|[#?\s]/i;
+const UNNORMALIZED_PATH = /\/\/|\/\.{1,2}(?:[/;]|$)|%2f|[#?\s]/i;
 const pathMatch = fields({
   type: z
     .enum(["PathPrefix", "Exact", "RegularExpression"])

@@ -171,7 +171,7 @@ export const meshConfigSpec = fields(
       normalization: z
         .enum(["DEFAULT", "NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES", "STRICT"])
         .describe(
-          "Each level includes the previous one. NONE: no normalisation, so a DENY of `/admin` does not match `/x/../admin`. BASE (same as DEFAULT): resolves dot segments, turns backslashes into slashes, and decodes letters and digits. MERGE_SLASHES: turns `//` into `/`. DECODE_AND_MERGE_SLASHES: also turns `%2F` into `/`. STRICT (not in Istio): rejects paths with `;`, `%3B` or double encoding with 400, and policies treat `/admin/` as `/admin`.",
+          "Each level includes the previous one. NONE: no normalisation, so a DENY of `/admin` does not match `/x/../admin`. BASE (same as DEFAULT): resolves dot segments, also those with parameters (`..;v=1`), turns backslashes into slashes, and decodes letters and digits. MERGE_SLASHES: turns `//` into `/`. DECODE_AND_MERGE_SLASHES: also turns `%2F` into `/`. STRICT (not in Istio): rejects paths with `;`, `%3B` or double encoding with 400, and policies treat `/admin/` as `/admin`.",
         ),
     })
       .optional()

@@ -303,7 +303,7 @@ const SERVER_NAME = /^[a-zA-Z0-9_.-]{1,255}$/;
  * Matches paths that are not normalised. The agent normalises paths before policies see them (RFC
  * 3986 6.2.2), but this code does not.
  */
-const NOT_NORMAL = /\/\.{1,2}(?:\/|$|\?)|\/\/|%(?:2[ef]|5c)|\\|[^\x21-\x7e]/i;
+const NOT_NORMAL = /\/\.{1,2}(?:[/?;]|$)|\/\/|%(?:2[ef]|5c)|\\|[^\x21-\x7e]/i;
 
 const invalid = (message: string): ExplainError => ({
   code: "invalid_question",

@@ -59,6 +59,13 @@ describe("pathNormalization BASE", () => {
     ["/a?x=/../%41\\", "/a?x=/../%41\\"],
     ["/a/../?x", "/?x"],
     ["/%c3%A4", "/%c3%A4"],
+    // Envoy 1.40.2 gives the same results for path parameters.
+    ["/a/b/..;v=1/c", "/a/c"],
+    ["/a/.;v=1/c", "/a/c"],
+    ["/a/b/..;v=1", "/a/"],
+    ["/a/b;v=1/c", "/a/b;v=1/c"],
+    ["/a/...;v=1/c", "/a/...;v=1/c"],
+    ["/a/b/..;v=1?q=/..;x", "/a/?q=/..;x"],
   ])("%s becomes %s", (target, expected) => {
     expect(lineOf(target)).toBe(expected);
   });
@@ -105,7 +112,7 @@ describe("the other levels", () => {
       expect([target, at("strict", target)]).toEqual([target, "target_invalid"]);
     expect(at("strict", "/100%25")).toBe("/100%25");
     expect(at("strict", "/100%25/ab")).toBe("/100%25/ab");
-    expect(at("decode_and_merge_slashes", "/a/..;/admin")).toBe("/a/..;/admin");
+    expect(at("decode_and_merge_slashes", "/a/..;/admin")).toBe("/admin");
   });
 });
 

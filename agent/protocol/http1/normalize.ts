@@ -1,9 +1,10 @@
 // Path normalization, as in Istio's pathNormalization (istio.io, "Authorization Policy
 // Normalization"). The normalized target is both matched by policies and forwarded. BASE, the
 // default, decodes percent-encoded unreserved characters once, turns backslashes into slashes, and
-// resolves dot segments (RFC 3986 5.2.4). It keeps %2F, %5C, repeated slashes and the case of
-// hexadecimal digits. It rejects %00 and a percent sign without two digits. The query is not
-// changed.
+// resolves dot segments (RFC 3986 5.2.4). A dot segment may have path parameters (`..;v=1`), as in
+// Envoy 1.40, because servlet containers remove parameters before they resolve it. BASE keeps %2F,
+// %5C, repeated slashes and the case of hexadecimal digits. It rejects %00 and a percent sign
+// without two digits. The query is not changed.
 import { isTriplet } from "./authority.ts";
 import {
   HEX,
@@ -52,8 +53,10 @@ export function normalizeTarget(head: RequestHead, level: PathNormalization = "b
     const end = decode(head.bytes, head.pathStart, head.pathEnd, decoded);
     if (end < 0) return end;
     closeGap(head, end);
-    resolveDots(head);
-  } else if ((head.pathMarks & TARGET_DOT) !== 0) resolveDots(head);
+  }
+  // `strict` leaves a dot segment with parameters in the path, and rejects it below.
+  if ((head.pathMarks & (TARGET_PERCENT | TARGET_BACKSLASH | TARGET_DOT)) !== 0)
+    resolveDots(head, level !== "strict");
   if (level === "base") return 0;
   mergeSlashes(head);
   return level === "strict" && isAmbiguous(head) ? REFUSED_TARGET : 0;
@@ -159,7 +162,7 @@ function decodedAt(bytes: Uint8Array, at: number, end: number): number {
 const isDigit = (bytes: Uint8Array, at: number): boolean => digitAt(bytes, at) < 16;
 const digitAt = (bytes: Uint8Array, at: number): number => HEX[bytes[at] as number] as number;
 
-function resolveDots(head: RequestHead): void {
+function resolveDots(head: RequestHead, skipsParameters: boolean): void {
   const bytes = head.bytes;
   const first = firstDotSegment(bytes, head.pathStart, head.pathEnd);
   if (first < 0) return;
@@ -169,7 +172,7 @@ function resolveDots(head: RequestHead): void {
   while (at < head.pathEnd) {
     let end = at + 1;
     while (end < head.pathEnd && bytes[end] !== SLASH) end++;
-    const dots = dotsOf(bytes, at + 1, end);
+    const dots = dotsOf(bytes, at + 1, end, skipsParameters);
     if (dots === 2) to = parentOf(bytes, head.pathStart, to);
     if (dots > 0) {
       // A final `.` or `..` leaves a trailing slash.
@@ -189,16 +192,16 @@ function firstDotSegment(bytes: Uint8Array, start: number, end: number): number 
     if (bytes[at] !== SLASH || bytes[at + 1] !== DOT || at + 1 >= end) continue;
     let next = at + 2;
     if (next < end && bytes[next] === DOT) next++;
-    if (next === end || bytes[next] === SLASH) return at;
+    if (next === end || bytes[next] === SLASH || bytes[next] === SEMICOLON) return at;
   }
   return -1;
 }
 
 /** 1 for `.`, 2 for `..`, else 0. */
-function dotsOf(bytes: Uint8Array, start: number, end: number): number {
-  const length = end - start;
-  if (length === 0 || length > 2 || bytes[start] !== DOT) return 0;
-  return length === 1 || bytes[start + 1] === DOT ? length : 0;
+function dotsOf(bytes: Uint8Array, start: number, end: number, skipsParameters: boolean): number {
+  let at = start;
+  while (at < end && at < start + 2 && bytes[at] === DOT) at++;
+  return at === end || (skipsParameters && bytes[at] === SEMICOLON) ? at - start : 0;
 }
 
 /** Returns the start of the last segment before `to`, including its slash. Stops at the root. */
