@@ -10,7 +10,7 @@ import {
   type DecisionRecord,
   hostTag,
 } from "../../api/session/decisions.ts";
-import { bytesOf } from "../../base/bytes.ts";
+import { bytesOf, readText } from "../../base/bytes.ts";
 import { interleave } from "../../base/interleave.ts";
 import type { Log } from "../../base/log.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
@@ -216,11 +216,13 @@ export class DenialLog {
     if (authority.length > HOST_CHARS_MAX) notRecorded.push(":authority");
     const headers: [string, string][] = [];
     for (const name of workload === undefined ? [] : this.#policyHeadersOf(workload)) {
-      const value = request.header(name);
-      if (value === undefined) continue;
+      const lines = request.headerValues(name);
+      if (lines.length === 0) continue;
       const isKept =
-        headers.length < HEADERS_MAX && value.length <= VALUE_CHARS_MAX && !SECRET.test(name);
-      if (isKept) headers.push([name, value]);
+        headers.length + lines.length <= HEADERS_MAX &&
+        lines.every((value) => value.length <= VALUE_CHARS_MAX) &&
+        !SECRET.test(name);
+      if (isKept) for (const value of lines) headers.push([name, value]);
       else notRecorded.push(name);
     }
     recordClaims(request, workload, headers, notRecorded);
@@ -376,11 +378,12 @@ function recordOf({ id, denial, workload, request, version, ...rest }: Entry): D
   };
 }
 
-const decoder = new TextDecoder();
-
 /** Truncates by copying, because a slice would keep the whole string in memory. */
-const truncated = (text: string, charsMax: number): string =>
-  text.length <= charsMax ? text : decoder.decode(bytesOf(text.slice(0, charsMax)));
+function truncated(text: string, charsMax: number): string {
+  if (text.length <= charsMax) return text;
+  const bytes = bytesOf(text.slice(0, charsMax));
+  return readText(bytes, 0, bytes.length);
+}
 
 /** FNV-1a over UTF-16 code units, with a final mix because the low bits select the partition. */
 function hashOf(text: string, seed: number): number {

@@ -16,6 +16,7 @@ import type { InboundPort } from "../local-workload.ts";
 import { canonicalAddress } from "../match/address-block.ts";
 import { isMeshHost } from "../match/hosts.ts";
 import type { Caller, RequestView } from "../request-view.ts";
+import { headerReader } from "../request-view.ts";
 import {
   type CompiledWorkload,
   type Directory,
@@ -287,17 +288,12 @@ function requestWith(
   method = "GET",
   path = "/",
 ): Omit<RequestView, "authority"> {
-  const fields = new Map<string, string>();
-  for (const [name, value] of headers) {
-    const before = fields.get(name.toLowerCase());
-    fields.set(name.toLowerCase(), before === undefined ? value : `${before},${value}`);
-  }
   return {
     method,
     path,
     scheme: "http",
     user: userIn(headers),
-    header: (name) => fields.get(name),
+    ...headerReader(headers.map(([name, value]) => [name.toLowerCase(), value])),
   };
 }
 
@@ -307,7 +303,7 @@ const SERVER_NAME = /^[a-zA-Z0-9_.-]{1,255}$/;
  * Matches paths that are not normalised. The agent normalises paths before policies see them (RFC
  * 3986 6.2.2), but this code does not.
  */
-const NOT_NORMAL = /\/\.{1,2}(?:\/|$|\?)|\/\/|%(?:2[ef]|5c)|\\|[^\x21-\x7e]/i;
+const NOT_NORMAL = /\/\.{1,2}(?:[/?;]|$)|\/\/|%(?:2[ef]|5c)|\\|[^\x21-\x7e]/i;
 
 const invalid = (message: string): ExplainError => ({
   code: "invalid_question",
