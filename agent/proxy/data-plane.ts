@@ -403,6 +403,8 @@ export class DataPlane implements ProxyContext {
       destination: what.destination ?? NO_DESTINATION,
       request: undefined,
     });
+    // The client's snapshot may still list an endpoint that was removed here.
+    if (reason === "not_declared") stream.resetUnprocessed?.();
     stream.reset();
   }
 

@@ -4,6 +4,12 @@
 import type { ClusterLimits } from "../policy/clusters.ts";
 import type { RetryPolicy } from "../policy/routing.ts";
 
+/**
+ * Maximum further endpoints for a request or connection whose destination could not reach its app.
+ * These attempts add no load to any app, so they need neither a retry policy nor its budget.
+ */
+export const FAILOVERS_MAX = 7;
+
 /** Maximum concurrent retries for `active` requests, which include those being retried. */
 export function retriesMax(
   { retryBudget, maxRetries }: Pick<ClusterLimits, "retryBudget" | "maxRetries">,

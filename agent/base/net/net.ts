@@ -12,7 +12,8 @@ export const EDIT_HEADROOM = 8192;
 
 /**
  * Error code of an HTTP/2 stream whose request was not processed: the server reported so, or none
- * of it was sent (RFC 9113 8.7). Any such request is safe to retry.
+ * of it was sent (RFC 9113 8.7). Any such request is safe to retry. An opaque mesh stream fails
+ * with it after its peer's resetUnprocessed().
  */
 export const UNPROCESSED = "unprocessed";
 
@@ -74,6 +75,26 @@ export interface Stream {
   announceLink?(): boolean;
   /** On the dialling side, after announceLink(): the target at which the stream is resumed. */
   readonly linkTarget?: MeshTarget | undefined;
+  /**
+   * On a stream accepted from an agent: like reset(), and reports that no byte has reached the app.
+   * That agent may then try another endpoint (ADR 99).
+   */
+  resetUnprocessed?(): void;
+  /** On an accepted MuxStream: reports the same for the current request, before its error response. */
+  markUnprocessed?(): void;
+  /** On a dialled MuxStream: the peer has made one of these two reports. */
+  readonly isUnprocessed?: boolean;
+  /**
+   * On a stream dialled to an agent: sets `awaitsPong` until the peer's owner has read all bytes
+   * written so far and is not paused. onWritable follows then.
+   */
+  ping?(): void;
+  readonly awaitsPong?: boolean;
+  /**
+   * After a reset: the bytes that the peer had acknowledged since the stream opened. Otherwise
+   * undefined. Valid in onEnd and onClose, and costs a system call. Dialled plain TCP only.
+   */
+  readonly ackedBytesAtReset?: number | undefined;
   readonly isOpen: boolean;
   /**
    * The underlying connection is draining and accepts no new streams. An idle stream should be

@@ -51,6 +51,7 @@ const BYTES_RECEIVED_AT = 128;
 const INFO_BYTES = 136;
 const VALUE_AT = 256;
 const ESTABLISHED = 1;
+const CLOSE = 7;
 const CLOSE_WAIT = 8;
 const SIOCINQ = 0x541b;
 const SIOCOUTQ = 0x5411;
@@ -70,13 +71,28 @@ export function readCounters(scratch: Scratch, fd: number): SocketCounters | und
   return undefined;
 }
 
-/** `fins`: the peer's FIN counts as a received byte. */
-function readInfo({ arena, at }: Scratch, fd: number) {
+/**
+ * For a dialled socket whose connection has ended: the bytes that its peer acknowledged. Undefined
+ * in any other state.
+ */
+export function ackedBytesAtClose(scratch: Scratch, fd: number): number | undefined {
+  if (readState(scratch, fd) !== CLOSE) return undefined;
+  const view = new DataView(scratch.arena.buffer, scratch.at);
+  return Number(view.getBigUint64(BYTES_ACKED_AT, true)) - 1; // the SYN counts as a byte
+}
+
+/** Returns the TCP state, and leaves the whole tcp_info in the scratch region. */
+function readState({ arena, at }: Scratch, fd: number): number | undefined {
   const { words, base, bytes } = arena;
   words[(at + VALUE_AT) >> 2] = INFO_BYTES;
   const got = openLibc().getsockopt(fd, SOL_TCP, TCP_INFO, base + at, base + at + VALUE_AT);
-  if (got !== 0 || words[(at + VALUE_AT) >> 2] !== INFO_BYTES) return undefined;
-  const state = bytes[at];
+  return got === 0 && words[(at + VALUE_AT) >> 2] === INFO_BYTES ? bytes[at] : undefined;
+}
+
+/** `fins`: the peer's FIN counts as a received byte. */
+function readInfo(scratch: Scratch, fd: number) {
+  const { arena, at } = scratch;
+  const state = readState(scratch, fd);
   if (state !== ESTABLISHED && state !== CLOSE_WAIT) return undefined;
   const view = new DataView(arena.buffer, at);
   return {

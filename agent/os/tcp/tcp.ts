@@ -22,6 +22,7 @@ import {
 import { BATCHED_BYTES_MAX, type Receiver, type Sender, SLOT_BYTES } from "../loop/io-batch.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, SCRATCH_BYTES, type Watcher } from "../loop/loop.ts";
 import {
+  ackedBytesAtClose,
   endShared,
   readCounters,
   resetShared,
@@ -69,6 +70,8 @@ interface RareState {
   unsent: Uint8Array | undefined;
   /** Received in a batch, after another stream's event had paused this one. */
   undelivered: Uint8Array | undefined;
+  /** The errno of the write that failed. That write consumed the socket's error. */
+  sendError: number;
   /** endWrite() was called. FIN follows once everything is sent. */
   isEnding: boolean;
   /**
@@ -266,7 +269,8 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       if (!wasDelivered) this.handler.onEnd(this);
       if (wasDelivered || this.#hasError) this.#checkForReset();
     } else if (code !== 0 && code !== EAGAIN) this.#end({ is: "failed", code: errnoName(code) });
-    else if (this.#writing === "failed") this.#end({ is: "failed", code: "EPIPE" });
+    else if (this.#writing === "failed")
+      this.#end({ is: "failed", code: errnoName(this.#rareState.sendError) });
   }
 
   /** After a FIN, only an epoll event signals a reset. recv() keeps returning end of stream. */
@@ -320,7 +324,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       this.#rareState.unsent = this.#loop.arena.bytes.slice(from, at + length);
       this.#writing = "blocked";
       this.#limitLinger();
-    } else this.#cannotSend();
+    } else this.#cannotSend(-result);
   }
 
   #writeAlone(bytes: Uint8Array, start: number, end: number): number {
@@ -344,8 +348,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     const { libc, arena } = this.#loop;
     const count = libc.send(this.fd, arena.base + at, length, MSG_NOSIGNAL);
     if (count === length) return count;
-    if (count >= 0 || this.#loop.errno() === EAGAIN) this.#writing = "blocked";
-    else this.#cannotSend();
+    const code = count >= 0 ? EAGAIN : this.#loop.errno();
+    if (code === EAGAIN) this.#writing = "blocked";
+    else this.#cannotSend(code);
     return Math.max(0, count);
   }
 
@@ -371,13 +376,14 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
    * The peer is gone, but may have responded first. Keeps reading, and reports the failure when
    * nothing is left.
    */
-  #cannotSend(): void {
+  #cannotSend(code: number): void {
     if (this.#state === "closing") {
       this.#release();
       return;
     }
     this.#writing = "failed";
-    if (this.#rare !== undefined) this.#rare.unsent = undefined;
+    this.#rareState.unsent = undefined;
+    this.#rareState.sendError = code;
     this.#isReadable = true;
     this.#queue();
   }
@@ -386,6 +392,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     this.#rare ??= {
       unsent: undefined,
       undelivered: undefined,
+      sendError: 0,
       isEnding: false,
       closeMode: "plain",
     };
@@ -458,6 +465,12 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     if (!this.isOpen || this.#writing === "failed") return false;
     const unsentBytes = this.#rare?.unsent?.length ?? 0;
     return unackedBytes(this.#loop.scratch, this.fd) + unsentBytes > exceptBytes;
+  }
+
+  /** In onClose the descriptor is still open, because the loop closes it after the event. */
+  get ackedBytesAtReset(): number | undefined {
+    if (this.#writing === "queued") this.#loop.batch?.run();
+    return ackedBytesAtClose(this.#loop.scratch, this.fd);
   }
 
   #abort(): void {

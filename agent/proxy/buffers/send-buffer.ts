@@ -1,5 +1,10 @@
 // The send buffer of one stream. Holds the bytes that the stream has not accepted yet. For a
 // request that may be retried, it also retains the bytes already sent.
+//
+// A peer's agent may report that it could not reach its app (ADR 99). Until then it reads almost
+// nothing. So at the limit the buffer can apply backpressure, and ping that agent:
+//
+//   waits --limit--> full --all written--> pinged --pong--> discards
 import { copyBytes } from "../../base/copy-bytes.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { BufferPool } from "./buffer-pool.ts";
@@ -13,6 +18,8 @@ export class SendBuffer {
   #retainMax = 0;
   /** True once a stream has accepted any bytes. */
   #hasSent = false;
+  /** The behaviour at `#retainMax`. */
+  #atLimit: "discards" | "waits" | "full" | "pinged" = "discards";
 
   constructor(pool: BufferPool) {
     this.#pool = pool;
@@ -24,6 +31,19 @@ export class SendBuffer {
   retain(bytesMax: number): void {
     this.#retainMax = bytesMax;
     this.#hasSent = false;
+    this.#atLimit = "discards";
+  }
+
+  /**
+   * At the limit, retains the bytes of one more event and reports backpressure, until the peer has
+   * read them all.
+   */
+  waitAtLimit(): void {
+    if (this.#atLimit === "discards" && this.#retainMax > 0) this.#atLimit = "waits";
+  }
+
+  get isRetaining(): boolean {
+    return this.#retainMax > 0;
   }
 
   get unsentBytes(): number {
@@ -47,37 +67,51 @@ export class SendBuffer {
 
   /**
    * Writes as much as the stream accepts and buffers the rest. Without a stream, buffers
-   * everything. Returns true if nothing is left unsent.
+   * everything. Returns false on backpressure.
    */
   send(stream: Stream | undefined, bytes: Uint8Array, start: number, end: number): boolean {
     let written = 0;
     if (stream !== undefined && this.#end === this.#sent) written = stream.write(bytes, start, end);
     if (written > 0) this.#hasSent = true;
-    if (this.#retainMax > 0 && this.#end + end - start > this.#retainMax) this.#stopRetaining();
+    if (this.#retainMax > 0 && this.#end + end - start > this.#retainMax) {
+      if (this.#atLimit === "discards") this.stopRetaining();
+      else if (this.#atLimit === "waits") this.#atLimit = "full";
+    }
     if (this.#retainMax > 0) {
       this.#append(bytes, start, end);
       this.#sent += written;
     } else if (start + written < end) {
       this.#append(bytes, start + written, end);
     }
-    return this.#end === this.#sent;
+    return this.#end === this.#sent && (stream === undefined || this.#acceptsMore(stream));
   }
 
-  /** Writes buffered bytes. Returns true if nothing is left unsent. */
+  /** Writes buffered bytes. Returns false on backpressure. */
   flush(stream: Stream): boolean {
     const buffer = this.#buffer;
-    if (buffer === undefined || this.#end === this.#sent) return true;
+    if (buffer === undefined || this.#end === this.#sent) return this.#acceptsMore(stream);
     const written = stream.write(buffer, this.#sent, this.#end);
     this.#sent += written;
     if (written > 0) this.#hasSent = true;
     if (this.#sent < this.#end) return false;
     if (this.#retainMax === 0) this.clear();
+    return this.#acceptsMore(stream);
+  }
+
+  /** Called once everything is written. */
+  #acceptsMore(stream: Stream): boolean {
+    if (this.#atLimit === "discards" || this.#atLimit === "waits") return true;
+    if (this.#atLimit === "full") stream.ping?.();
+    this.#atLimit = "pinged";
+    if (stream.awaitsPong === true) return false;
+    this.stopRetaining();
     return true;
   }
 
   /** Marks all retained bytes as unsent, for a retry. */
   rewind(): void {
     this.#sent = 0;
+    if (this.#atLimit === "pinged") this.#atLimit = "full";
   }
 
   clear(): void {
@@ -86,10 +120,13 @@ export class SendBuffer {
     this.#sent = 0;
     this.#end = 0;
     this.#retainMax = 0;
+    this.#atLimit = "discards";
   }
 
-  #stopRetaining(): void {
+  /** Discards the bytes already sent. */
+  stopRetaining(): void {
     this.#retainMax = 0;
+    this.#atLimit = "discards";
     const buffer = this.#buffer;
     if (this.#end === this.#sent) this.clear();
     else if (buffer !== undefined) {

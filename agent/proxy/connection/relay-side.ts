@@ -57,6 +57,14 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
     if (this.isResumable) (stream as MovableStream).owner = this;
   }
 
+  /** Prepares for another stream, which gets the retained bytes again. */
+  disconnect(): void {
+    this.isConnected = false;
+    this.isEnding = false;
+    this.sendBuffer.rewind();
+    this.thaw(); // the lost stream may have been pausing for a move
+  }
+
   pause(): void {
     this.#isPaused = true;
     this.stream?.pause();

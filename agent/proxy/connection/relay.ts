@@ -7,6 +7,7 @@ import {
   type DialTarget,
   fallbackTargetOf,
   type Stream,
+  UNPROCESSED,
 } from "../../base/net/net.ts";
 import type { MovedRelay, MovedSide } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
@@ -30,7 +31,10 @@ export interface RelayHooks {
   facts?: (() => unknown) | undefined;
   /** The shared slot that counts this relay against `maxConnections`. */
   readonly limitSlot?: number | undefined;
-  /** Called when a dial fails. Returns the next target to try, or undefined to give up. */
+  /**
+   * Called when a dial fails, or with UNPROCESSED after connected(): see retainForFailover().
+   * Returns the next target to try, or undefined to give up.
+   */
   connectFailed?(code: string): DialTarget | undefined;
   connected?(): void;
   /**
@@ -142,6 +146,15 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     if (this.#connectDueMs < this.#deadline.atMs) this.#deadline.set(this.#connectDueMs);
     const { network } = this.#context.deps;
     this.#up.stream = dialWithPreamble(network, target, this.#hooks.preamble, this.#up);
+  }
+
+  /**
+   * Retains the client's first bytes, so that another endpoint can get them if the peer's agent
+   * cannot reach its app. Call it before dial().
+   */
+  retainForFailover(): void {
+    this.#up.sendBuffer.retain(this.#context.config.replayBytesMax);
+    this.#up.sendBuffer.waitAtLimit();
   }
 
   /** Uses an upstream that is already connected. */
@@ -261,7 +274,10 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     }
     to.sentBytes += end - start;
     if (to === this.#up) this.#hooks.onBytes?.(end - start, 0);
-    else this.#hooks.onBytes?.(0, end - start);
+    else {
+      this.#hooks.onBytes?.(0, end - start);
+      if (from.sendBuffer.isRetaining) from.sendBuffer.stopRetaining(); // the app has replied
+    }
     const stream = to.isConnected ? to.stream : undefined;
     if (!to.sendBuffer.send(stream, bytes, start, end)) from.pause();
   }
@@ -292,6 +308,9 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
       side.isConnected = false;
       if (other.sendBuffer.unsentBytes > 0 || !other.isEnding) this.passEnd(side);
       if (other.sendBuffer.unsentBytes === 0) this.#closeBoth();
+    } else if (reason.code === UNPROCESSED && side.sendBuffer.isRetaining) {
+      side.disconnect();
+      this.#connectFailed(reason.code);
     } else this.cut();
   }
 
@@ -307,6 +326,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     const next = this.#hooks.connectFailed?.(code);
     if (next === undefined) {
       this.flags = "UF";
+      this.#down.stream?.resetUnprocessed?.();
       this.cut();
     } else this.dial(next, this.#connectTimeoutMs);
   }

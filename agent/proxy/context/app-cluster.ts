@@ -54,6 +54,7 @@ export function appCluster(
         ...pool?.limits,
       },
       slots: pool?.slots,
+      isLocalApp: true,
       settings: poolText(port),
       targets: [new Target(endpoint, http, target)],
     };

@@ -2,6 +2,9 @@
 // one, and retries failures that occur before a response starts. After that the exchange takes
 // over.
 //
+// A request that no app has processed is resent, whatever its method and its route's retries
+// (ADR 99). Only TCP, HTTP/2 or the peer's agent can prove that, and never a response.
+//
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
 import type { LogFields } from "../../base/log.ts";
@@ -58,6 +61,7 @@ interface AttemptedRequest extends UpstreamListener {
   readonly upgrade: RequestView | undefined;
   readonly grpc: GrpcCall;
   readonly isRequestSent: boolean;
+  readonly requestBytes: number;
   isLogin: boolean;
   /** Called when the upstream can accept more of the request. */
   resumeRequest(): void;
@@ -155,12 +159,12 @@ export class Attempts implements Waiter {
 
   /** Number of attempts made. */
   get attempts(): number {
-    return this.target === undefined ? 0 : this.#retries.count + 1;
+    return this.target === undefined ? 0 : this.#retries.count + this.#retries.failovers + 1;
   }
 
   /** True if the request was retried after an upstream failure. */
   get wasRetried(): boolean {
-    return this.#retries.count > 0;
+    return this.#retries.count + this.#retries.failovers > 0;
   }
 
   /**
@@ -213,6 +217,10 @@ export class Attempts implements Waiter {
       return;
     }
     const position = plan.pinned === undefined ? cluster.pick(this.#retries.tried, this.#hash) : -1;
+    this.#attemptAt(plan, cluster, position);
+  }
+
+  #attemptAt(plan: ForwardPlan, cluster: UpstreamCluster, position: number): void {
     const target = plan.pinned ?? cluster.target(position);
     if (target === undefined) {
       if (!this.#awaitsNames(cluster)) this.#exchange.fail(FAILURES.no_healthy_upstream);
@@ -221,6 +229,8 @@ export class Attempts implements Waiter {
     this.#namesDueMs = NEVER;
     this.#position = position;
     this.target = target;
+    if (position >= 0 && target.dialHttp.is === "mesh" && cluster.view.targets.length > 1)
+      this.#sendBuffer.waitAtLimit();
     const perTryMs = plan.retry?.perTryTimeoutMs;
     if (perTryMs !== undefined) this.#tryDueMs = this.#context.nowMs() + perTryMs;
     const idle = this.#wantsNewConnection ? undefined : cluster.takeIdle(target);
@@ -301,6 +311,7 @@ export class Attempts implements Waiter {
       this.#exchange.cut();
       return;
     }
+    if (this.#failOver()) return;
     const upstream = this.#upstream;
     if (upstream?.hasHalfClosed === true && !upstream.hasResponse) {
       this.#exchange.connection.hangUp();
@@ -353,6 +364,7 @@ export class Attempts implements Waiter {
    */
   retryOnStatus(status: number, isReusable: boolean): boolean {
     const { plan, grpc } = this.#exchange;
+    if (this.#failOver()) return true;
     const retry = plan?.retry;
     if (retry === undefined) return false;
     const isWanted = retriesStatus(retry, status) || retriesGrpcStatus(retry, grpc.status);
@@ -363,6 +375,27 @@ export class Attempts implements Waiter {
     this.#reportStatus(status);
     this.drop(isReusable && this.#exchange.isRequestSent);
     this.#backOff();
+    return true;
+  }
+
+  /**
+   * Resends at once to another endpoint, if the destination's agent reports that the request has
+   * not reached its app. Returns false otherwise, or if no endpoint is left.
+   */
+  #failOver(): boolean {
+    if (this.#upstream?.stream.isUnprocessed !== true) return false;
+    const { plan } = this.#exchange;
+    if (plan?.cluster === undefined || plan.pinned !== undefined) return false;
+    if (!this.#sendBuffer.isReplayable) return false;
+    const next = this.#retries.failOver(plan.cluster, this.#position, this.#hash);
+    if (next < 0) return false;
+    if (this.#context.deps.log.isDebug)
+      this.#debug("attempt failed", { reason: "app_unreachable" });
+    this.reportLoss();
+    this.drop();
+    this.#sendBuffer.rewind();
+    this.#attemptAt(plan, plan.cluster, next);
+    this.#exchange.armNext();
     return true;
   }
 
@@ -394,7 +427,19 @@ export class Attempts implements Waiter {
     const retry = this.#exchange.plan?.retry;
     const wants = retry !== undefined && retriesFailure(retry, kind);
     if (wants && this.#mayRetry()) this.#backOff();
-    else this.#exchange.fail(failure);
+    else {
+      if (kind === "connect_failure" || kind === "refused") this.#reportUnprocessed();
+      this.#exchange.fail(failure);
+    }
+  }
+
+  /**
+   * Lets the client's agent try another endpoint. A gateway does not, because it has tried its
+   * endpoints itself.
+   */
+  #reportUnprocessed(): void {
+    const { plan, connection } = this.#exchange;
+    if (plan?.cluster?.view.isLocalApp === true) connection.from.markUnprocessed?.();
   }
 
   #mayRetry(): boolean {
@@ -454,6 +499,7 @@ export class Attempts implements Waiter {
     this.#upstream = undefined;
     upstream.exchange = undefined;
     upstream.cluster.countActive(upstream.target, -1);
+    upstream.earlierBytes += this.#exchange.requestBytes;
     const isKept = isReusable && !this.#isHttp10;
     if (isKept && this.#exchange.isLogin)
       pinToClient(upstream, this.#exchange.connection, this.#context.pinnedUpstreams);

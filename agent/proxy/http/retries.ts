@@ -1,6 +1,7 @@
 // The retry state of one request: the count, the endpoints already tried, and the backoff.
 import { Backoff } from "../../base/backoff.ts";
 import type { Random } from "../../base/clock.ts";
+import { FAILOVERS_MAX } from "../../resilience/retry.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import type { ForwardPlan } from "./request/traffic-plan.ts";
 
@@ -11,6 +12,8 @@ const ATTEMPTS_PER_PRIORITY = 2;
 
 export class Retries {
   count = 0;
+  /** Attempts that followed an unreachable app. They are not part of `count`. */
+  failovers = 0;
   /** Positions of the cluster's targets that the next attempt should avoid. */
   tried: readonly number[] = NONE;
   /** Positions of all attempted targets, even if a retry may use them again. */
@@ -26,6 +29,7 @@ export class Retries {
 
   reset(): void {
     this.count = 0;
+    this.failovers = 0;
     this.tried = NONE;
     this.#attempted = NONE;
     this.#backoff = undefined;
@@ -41,6 +45,20 @@ export class Retries {
     this.release();
     if (cluster.claimRetry()) this.#claimed = cluster;
     return this.#claimed !== undefined;
+  }
+
+  /**
+   * Records that the app at `position` is unreachable. Returns the position of an endpoint that was
+   * not tried yet, or -1.
+   */
+  failOver(cluster: UpstreamCluster, position: number, hash: number | undefined): number {
+    if (this.failovers >= FAILOVERS_MAX) return -1;
+    const tried = [...this.tried, position];
+    const next = cluster.pick(tried, hash);
+    if (next < 0 || tried.includes(next)) return -1;
+    this.tried = tried;
+    this.failovers++;
+    return next;
   }
 
   /** Records that the attempt at `position` failed. Returns the backoff in milliseconds. */

@@ -132,9 +132,16 @@ class InboundHandler implements RequestHandler {
     this.#fields = fieldsOf(inbound, caller);
   }
 
-  decide(head: RequestHead, pause: Pause | undefined): ForwardPlan | LocalReply | Pause {
+  decide(
+    head: RequestHead,
+    pause: Pause | undefined,
+    from: Stream,
+  ): ForwardPlan | LocalReply | Pause {
     this.refresh();
-    if (this.#filters === undefined) return this.#gone(this.#proxy.headView);
+    if (this.#filters === undefined) {
+      from.markUnprocessed?.();
+      return this.#gone(this.#proxy.headView);
+    }
     if (this.#caller.identity === undefined)
       this.#proxy.context.traceGate?.limit(this.tracing, this.#inbound.workload.identity, head);
     const stopped = this.#filters.run(pause);

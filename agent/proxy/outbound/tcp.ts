@@ -1,12 +1,18 @@
 // Opaque TCP connections of local processes: picks a TCP route and an endpoint, dials with retries,
 // and relays the bytes.
 import { recordedCall } from "../../base/format/logged-call.ts";
-import type { DialTarget, OriginalDestination, Stream } from "../../base/net/net.ts";
+import {
+  type DialTarget,
+  type OriginalDestination,
+  type Stream,
+  UNPROCESSED,
+} from "../../base/net/net.ts";
 import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
 import { ConnectionFamily, UNKNOWN_PARTY } from "../../observe/metrics/request-metrics.ts";
 import { pickDestination, routeTcp, routeTls } from "../../policy/lookup/match-route.ts";
 import type { Destination, TcpRoute } from "../../policy/routing.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
+import { FAILOVERS_MAX } from "../../resilience/retry.ts";
 import {
   type ConnectionTimeouts,
   Relay,
@@ -26,9 +32,7 @@ import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
 
-/**
- * Maximum endpoints tried for one connection. Nothing has been sent yet, so a retry is always safe.
- */
+/** Maximum failed dials for one connection. Nothing has been sent yet, so a retry is always safe. */
 const ATTEMPTS_MAX = 3;
 /** Shortened connect timeout for a host that gossip reports as down. */
 const LOST_TIMEOUT_MS = 200;
@@ -235,6 +239,8 @@ class OutboundTcp implements RelayHooks {
   readonly #original: TcpDestination;
   #startMs: number;
   readonly #tried: number[] = [];
+  /** The endpoints among `#tried` whose agents could not reach their apps. */
+  #failovers = 0;
   #target: Target | undefined;
   #family: ConnectionFamily | undefined;
   #relay: Relay | undefined;
@@ -277,6 +283,12 @@ class OutboundTcp implements RelayHooks {
       return;
     }
     this.#relay = new Relay(this.#stream, this.#proxy.context, this);
+    if (
+      first?.is === "mesh" &&
+      this.#tcpPlan.pinned === undefined &&
+      cluster.view.targets.length > 1
+    )
+      this.#relay.retainForFailover();
     const { connectTimeoutMs } = cluster.view.limits;
     // The host may be up after all, but its clients have other endpoints to try.
     const timeoutMs = this.isLost()
@@ -335,7 +347,7 @@ class OutboundTcp implements RelayHooks {
   onBytes(received: number, sent: number): void {
     this.#family?.addBytes(received, sent);
   }
-  connectFailed(): DialTarget | undefined {
+  connectFailed(code: string): DialTarget | undefined {
     const { log } = this.#proxy.deps;
     if (log.isDebug)
       log.debug("cannot connect to an endpoint", {
@@ -344,7 +356,14 @@ class OutboundTcp implements RelayHooks {
         attempt: this.#tried.length,
       });
     this.#report("no_answer");
-    return this.#tried.length < ATTEMPTS_MAX ? this.#nextTarget() : undefined;
+    if (code === UNPROCESSED) this.#failovers++;
+    const isSpent =
+      this.#failovers > FAILOVERS_MAX || this.#tried.length - this.#failovers >= ATTEMPTS_MAX;
+    const next = isSpent ? undefined : this.#nextTarget();
+    if (next === undefined) return undefined;
+    this.#family?.closed("UF"); // set if the connection to the previous endpoint's agent had opened
+    this.#family = undefined;
+    return next;
   }
   isTargetDown(): boolean {
     return this.#target !== undefined && this.#tcpPlan.cluster.shouldFailOver(this.#target);

@@ -129,6 +129,8 @@ export class HttpUpstream extends ErrorBoundary {
   hasHalfClosed = false;
   /** Number of exchanges started on this connection. */
   requests = 0;
+  /** Bytes of the requests before the current one. */
+  earlierBytes = 0;
   idleSinceMs = 0;
   /** See UpstreamCluster. */
   readonly generation: number;
@@ -421,7 +423,17 @@ export class HttpUpstream extends ErrorBoundary {
       this.cluster.forget(this);
       this.close();
     } else if (this.#isInBody && this.#body.end()) exchange.responseDone(false);
+    else if (this.#wasClosedBeforeRequest) exchange.attempts.refused();
     else exchange.attempts.lost();
+  }
+
+  /**
+   * Call it only after the peer's FIN. True if the server closed this pooled connection before the
+   * request arrived: its FIN acknowledged no byte of the request, and its kernel reset the rest.
+   */
+  get #wasClosedBeforeRequest(): boolean {
+    if (this.requests < 2 || this.hasResponse) return false;
+    return this.stream.ackedBytesAtReset === this.earlierBytes;
   }
 
   protected override closed(_stream: Stream, reason: CloseReason): void {
@@ -433,13 +445,19 @@ export class HttpUpstream extends ErrorBoundary {
     else if (reason.is === "connect_failed") exchange.attempts.connectFailed(reason.code);
     else if (reason.is === "ended" && this.#isInBody && this.#body.end()) {
       exchange.responseDone(false);
-    } else if (isUnprocessed(reason) && !this.hasResponse) exchange.attempts.refused();
+    } else if (this.#isUnprocessed(reason)) exchange.attempts.refused();
     else if (reason.is === "failed" && reason.code === "EPROTO") exchange.onInvalidResponse();
     else {
       const failure = upgradeFailureOf(reason);
       if (failure === undefined) exchange.attempts.lost();
       else exchange.giveUp(failure);
     }
+  }
+
+  #isUnprocessed(reason: CloseReason): boolean {
+    if (isUnprocessed(reason)) return !this.hasResponse;
+    // Linux reports a reset as EPIPE if a FIN preceded it.
+    return reason.is === "failed" && reason.code === "EPIPE" && this.#wasClosedBeforeRequest;
   }
 
   #dialsElsewhere(reason: CloseReason): boolean {

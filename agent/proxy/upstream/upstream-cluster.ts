@@ -192,6 +192,7 @@ export class UpstreamCluster {
       upstream.generation !== this.generation ||
       upstream.isExpired ||
       upstream.stream.isRetiring === true ||
+      upstream.stream.isUnprocessed === true || // the mark must not apply to a later response
       upstream.hasHalfClosed;
     if (this.isStale || isSpent || isOld || upstream.isEndpointGone || this.#context.isDraining) {
       upstream.close();

@@ -37,6 +37,7 @@ export interface ClusterView {
   readonly limits: ClusterLimits;
   /** Undefined for a local app without limits, for which nothing is counted. */
   readonly slots: ClusterSlots | undefined;
+  readonly isLocalApp?: true;
   /** For a local app, the limits that it was created with. Other limits need a new cluster. */
   readonly settings?: string | undefined;
   readonly targets: readonly Target[];

@@ -1,6 +1,7 @@
 // Tests upstream failures and limits. Each failure has its status and its response flag in the
 // access log. Limits apply across all four threads of an agent.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { fullTierTest } from "../../support/base/full-tier.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { counted } from "../support/counted.ts";
@@ -85,6 +86,65 @@ describe.skipIf(!can)("upstream failures", () => {
     expect(codes.slice(-15)).toEqual(Array(15).fill("200"));
     const ejections = () => mesh.metric("a", "ironmesh_endpoint_ejections_total");
     expect(await counted(1, ejections)).toBe(1);
+  });
+});
+
+describe.skipIf(!can)("a rolling restart", () => {
+  const PORTS = [8401, 8402];
+  const instance = (port: number): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: rolling-${port} }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.versionOne + port - 8401} }
+  services:
+    - name: rolling
+      ports:
+        - { name: http, port: 80, targetPort: ${port}, protocol: HTTP }
+        - { name: tcp, port: 90, targetPort: ${port + 100}, protocol: TCP }
+`;
+
+  fullTierTest()("loses no POST and no TCP connection, and runs none twice", async () => {
+    await mesh.apply(PORTS.map(instance).join("---"));
+    const { vip4 } = await mesh.vipOf("rolling.default.mesh");
+    const apps = await mesh.remote("b", UID.versionOne);
+    /** Starts the instance on `up`, then stops the other one. Returns the requests run so far. */
+    const roll = (up: number): Promise<number> =>
+      apps.run(async (kit, port) => {
+        const state = globalThis as { runs?: number; stop?: () => Promise<unknown> };
+        const servers = [port, port + 100].map((one) => {
+          const server = kit.createHttpServer((request, response) => {
+            state.runs = (state.runs ?? 0) + 1;
+            request.resume().on("end", () => response.end("done"));
+          });
+          return server.listen(one, "::");
+        });
+        await Promise.all(servers.map((one) => new Promise((done) => one.once("listening", done))));
+        await state.stop?.();
+        state.stop = () =>
+          Promise.all(servers.map((one) => new Promise((done) => one.close(done))));
+        return state.runs ?? 0;
+      }, up);
+    const send = (): Promise<string[]> =>
+      client.run((kit, host) => {
+        const all = Array.from({ length: 12 }, async (_, i) => {
+          const body = "x".repeat(i % 3 === 0 ? 400_000 : 10);
+          const send = `POST / HTTP/1.1\r\nhost: rolling\r\ncontent-length: ${body.length}\r\n\r\n${body}`;
+          const options = { host, port: i < 6 ? 80 : 90, send, until: "done", withinMs: 20_000 };
+          const { text, how } = await kit.converse(options);
+          return text.slice(9, 12) || how;
+        });
+        return Promise.all(all);
+      }, vip4);
+    for (const [round, port] of [8401, 8402, 8401].entries()) {
+      expect(await roll(port)).toBe(12 * round);
+      expect(await send()).toEqual(Array(12).fill("200"));
+    }
+    expect(await roll(8402)).toBe(36);
+    const failovers = () => mesh.metric("a", "ironmesh_upstream_connect_failures", "unprocessed");
+    await eventually("a connection failed over", async () => (await failovers()) > 0);
   });
 });
 

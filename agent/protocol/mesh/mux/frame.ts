@@ -10,6 +10,8 @@
 //   credit    4 bytes: flow control credit for the stream
 //   retire    open no more streams on this connection (stream 0); acknowledged by `retired`, after which none is opened
 //   link      version 2, from the accepting end: after the next 101 the stream is resumable (../tcp/resumable-stream.ts)
+//   unprocessed  from the accepting end: the current request has not reached the app; an error response or `reset` follows
+//   ping      from the dialling end, one at a time; `pong` follows once the stream's owner has read the data before it
 
 export const FRAME = {
   open: 1,
@@ -20,6 +22,9 @@ export const FRAME = {
   retire: 6,
   retired: 7,
   link: 8,
+  unprocessed: 9,
+  ping: 10,
+  pong: 11,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 export const FRAME_HEADER_BYTES = 8;
@@ -62,6 +67,9 @@ export function readFrameHeader(bytes: Uint8Array, at: number, frame: Frame): bo
     case FRAME.end:
     case FRAME.reset:
     case FRAME.link:
+    case FRAME.unprocessed:
+    case FRAME.ping:
+    case FRAME.pong:
       return frame.length === 0 && frame.stream > 0;
     case FRAME.credit:
       return frame.length === CREDIT_BYTES && frame.stream > 0;

@@ -168,7 +168,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
       this.#events.onRetired(this);
     } else {
       this.retirement = "asked";
-      this.#append(FRAME.retire, 0);
+      this.sendFrame(FRAME.retire, 0);
     }
     if (this.#streams.size === 0) this.#events.onEmpty(this);
   }
@@ -228,24 +228,14 @@ export class MuxSession implements StreamHandler, FrameEvents {
     return at - start;
   }
 
-  sendOpen(id: number): void {
-    this.#append(FRAME.open, id);
-  }
-  sendEnd(id: number): void {
-    this.#append(FRAME.end, id);
-  }
-  sendReset(id: number): void {
-    this.#append(FRAME.reset, id);
-  }
-  sendLink(id: number): void {
-    this.#append(FRAME.link, id);
-  }
   sendCredit(id: number, bytes: number): void {
     if (!this.#mayAppend()) return;
     const at = this.#header(FRAME.credit, id, CREDIT_BYTES); // this may replace #out
     writeWord(this.#out, at, bytes);
   }
-  #append(kind: FrameKind, id: number): void {
+
+  /** Sends a frame that has no payload. */
+  sendFrame(kind: FrameKind, id: number): void {
     if (this.#mayAppend()) this.#header(kind, id, 0);
   }
 
@@ -351,7 +341,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     if (this.#reading !== undefined) {
       if (!this.#reading.announced(length)) this.reset();
     } else if (this.#isKnown(id)) {
-      this.#append(FRAME.reset, id); // we closed the stream, but the peer keeps sending
+      this.sendFrame(FRAME.reset, id); // we closed the stream, but the peer keeps sending
     } else this.reset();
   }
 
@@ -362,7 +352,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     }
     this.#lastId = id;
     if (this.#streams.size >= STREAMS_MAX) {
-      this.#append(FRAME.reset, id);
+      this.sendFrame(FRAME.reset, id);
       return;
     }
     const stream = new MuxStream(this, id, IGNORE, true);
@@ -397,18 +387,29 @@ export class MuxSession implements StreamHandler, FrameEvents {
     if (kind === FRAME.retire || kind === FRAME.retired) this.#onRetireFrame(kind);
     else if (kind === FRAME.open) this.#openedByPeer(id);
     else if (!this.#isKnown(id)) this.reset();
-    else if (kind === FRAME.link) this.#onLinkFrame(this.#streams.get(id));
+    else if (!this.#mayPeerSend(kind)) this.reset();
     else {
-      const stream = this.#streams.get(id);
-      if (stream === undefined) return; // we closed it meanwhile
-      if (kind === FRAME.reset) stream.died({ is: "failed", code: "ECONNRESET" });
-      else if (!(kind === FRAME.end ? stream.peerEnded() : stream.credited(credit))) this.reset();
+      const stream = this.#streams.get(id); // undefined if we closed it meanwhile
+      if (stream !== undefined && !this.#onStreamFrame(stream, kind, credit)) this.reset();
     }
   }
 
-  #onLinkFrame(stream: MuxStream | undefined): void {
-    if (!this.#isDialled) this.reset();
-    else if (stream !== undefined) stream.linkTarget = this.#target;
+  #mayPeerSend(kind: FrameKind): boolean {
+    if (kind === FRAME.ping) return !this.#isDialled;
+    const isOfAcceptor = kind === FRAME.link || kind === FRAME.unprocessed || kind === FRAME.pong;
+    return this.#isDialled || !isOfAcceptor;
+  }
+
+  /** Returns false on a protocol error. */
+  #onStreamFrame(stream: MuxStream, kind: FrameKind, credit: number): boolean {
+    if (kind === FRAME.credit) return stream.credited(credit);
+    if (kind === FRAME.end) return stream.peerEnded();
+    if (kind === FRAME.ping) return stream.pinged();
+    if (kind === FRAME.pong) return stream.ponged();
+    if (kind === FRAME.link) stream.linkTarget = this.#target;
+    else if (kind === FRAME.unprocessed) stream.isUnprocessed = true;
+    else stream.died({ is: "failed", code: "ECONNRESET" });
+    return true;
   }
 
   #onRetireFrame(kind: FrameKind): void {
@@ -418,7 +419,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
       this.retire();
       // Deferred, so that it follows the `open` frames of this loop iteration. No `open` may come
       // after it.
-      this.soon(() => this.#append(FRAME.retired, 0));
+      this.soon(() => this.sendFrame(FRAME.retired, 0));
     } else if (this.retirement !== "asked") this.reset();
     else {
       this.retirement = "retired";

@@ -9,7 +9,7 @@ import type {
   StreamHandler,
 } from "../../../base/net/net.ts";
 import type { BlockPool, PooledChunk } from "./block-pool.ts";
-import { PAYLOAD_BYTES_MAX, WINDOW_BYTES } from "./frame.ts";
+import { FRAME, type FrameKind, PAYLOAD_BYTES_MAX, WINDOW_BYTES } from "./frame.ts";
 
 /**
  * Buffered pieces are joined at this count, because one-byte pieces would use a hundred times their
@@ -27,10 +27,7 @@ interface ParentSession {
   readonly blockPool: BlockPool;
   soon(task: () => void): void;
   send(id: number, bytes: Uint8Array, start: number, end: number): number;
-  sendOpen(id: number): void;
-  sendEnd(id: number): void;
-  sendReset(id: number): void;
-  sendLink(id: number): void;
+  sendFrame(kind: FrameKind, id: number): void;
   sendCredit(id: number, bytes: number): void;
   wait(stream: MuxStream): void;
   deliverStaged(stream: MuxStream, bytes: Uint8Array, start: number, end: number): void;
@@ -56,6 +53,9 @@ export class MuxStream implements Stream {
   #pendingClose: CloseReason | undefined;
   isSessionGone = false;
   linkTarget: MeshTarget | undefined;
+  isUnprocessed = false;
+  awaitsPong = false;
+  #owesPong = false;
   /** True while it is in the session's queue of blocked writers. */
   isWaiting = false;
 
@@ -98,8 +98,23 @@ export class MuxStream implements Stream {
 
   announceLink(): boolean {
     if (this.#state !== "open") return false;
-    this.#session.sendLink(this.id);
+    this.#session.sendFrame(FRAME.link, this.id);
     return true;
+  }
+
+  markUnprocessed(): void {
+    if (this.#state === "open") this.#session.sendFrame(FRAME.unprocessed, this.id);
+  }
+
+  resetUnprocessed(): void {
+    this.markUnprocessed();
+    this.reset();
+  }
+
+  ping(): void {
+    if (this.#state !== "open" || this.awaitsPong) return;
+    this.awaitsPong = true;
+    this.#session.sendFrame(FRAME.ping, this.id);
   }
 
   pause(): void {
@@ -111,6 +126,7 @@ export class MuxStream implements Stream {
     this.#isPaused = false;
     if (
       this.#buffered !== undefined ||
+      this.#owesPong ||
       this.#peerEnd === "announced" ||
       this.#pendingClose !== undefined
     )
@@ -120,17 +136,17 @@ export class MuxStream implements Stream {
   endWrite(): void {
     if (this.#state !== "open" || this.#hasEnded) return;
     this.#hasEnded = true;
-    this.#session.sendEnd(this.id);
+    this.#session.sendFrame(FRAME.end, this.id);
   }
 
   /** Like closing a socket: half-closes, and further data from the peer gets a reset. */
   close(): void {
-    if (this.#state === "open" && !this.#hasEnded) this.#session.sendEnd(this.id);
+    if (this.#state === "open" && !this.#hasEnded) this.#session.sendFrame(FRAME.end, this.id);
     this.#leave();
   }
 
   reset(): void {
-    if (this.#state === "open") this.#session.sendReset(this.id);
+    if (this.#state === "open") this.#session.sendFrame(FRAME.reset, this.id);
     this.#leave();
   }
 
@@ -146,7 +162,7 @@ export class MuxStream implements Stream {
   opened(): void {
     if (this.#state !== "opening") return;
     this.#state = "open";
-    this.#session.sendOpen(this.id);
+    this.#session.sendFrame(FRAME.open, this.id);
     this.handler.onOpen(this);
   }
 
@@ -161,6 +177,27 @@ export class MuxStream implements Stream {
     this.#sendCredit += bytes;
     if (bytes === 0 || this.#sendCredit > WINDOW_BYTES) return false;
     if (hadNone) this.#session.soon(() => this.writable());
+    return true;
+  }
+
+  /** Returns false if the previous ping has no reply yet. */
+  pinged(): boolean {
+    if (this.#owesPong) return false;
+    this.#owesPong = true;
+    if (!this.mustBuffer) this.#sendPong();
+    return true;
+  }
+
+  #sendPong(): void {
+    this.#owesPong = false;
+    if (this.#state === "open") this.#session.sendFrame(FRAME.pong, this.id);
+  }
+
+  /** Returns false if no ping was sent. */
+  ponged(): boolean {
+    if (!this.awaitsPong) return false;
+    this.awaitsPong = false;
+    this.#session.soon(() => this.writable());
     return true;
   }
 
@@ -227,6 +264,7 @@ export class MuxStream implements Stream {
       if (piece.start === piece.end) this.#session.blockPool.give(piece);
     }
     if (this.mustBuffer) return;
+    if (this.#owesPong) this.#sendPong();
     if (this.#peerEnd === "announced") this.#reportEnd();
     if (this.#pendingClose !== undefined) this.#die(this.#pendingClose);
   }

@@ -31,6 +31,11 @@ export const CONTROL = {
   resume: 9,
   accept: 10,
   unknown: 11,
+  /** From the accepting end: it could not reach the app, so no byte was processed (ADR 99). */
+  unprocessed: 12,
+  /** From the dialling end. `pong` follows once the stream's owner has read the data before it. */
+  ping: 13,
+  pong: 14,
 } as const;
 export type ControlKind = (typeof CONTROL)[keyof typeof CONTROL];
 
@@ -50,7 +55,7 @@ const NO_BODY = new Uint8Array(0);
  */
 export function controlOf(header: number): Control | undefined {
   const kind = header - CONTROL_BASE;
-  if (kind < CONTROL.stop || kind > CONTROL.unknown) return undefined;
+  if (kind < CONTROL.stop || kind > CONTROL.pong) return undefined;
   const bytes = kind === CONTROL.id ? ID_BYTES : kind === CONTROL.resume ? RESUME_BYTES : 0;
   return { kind: kind as ControlKind, body: bytes === 0 ? NO_BODY : new Uint8Array(bytes) };
 }

@@ -14,6 +14,7 @@ import {
   type MeshPeer,
   type MeshTarget,
   type StreamHandler,
+  UNPROCESSED,
 } from "../../../base/net/net.ts";
 import {
   type LinkOwner,
@@ -73,6 +74,8 @@ export class ResumableStream implements MovableStream, TransportEvents {
   #mayEndBare = false;
   /** True if one end cannot send frames, so the stream cannot move. */
   #isPinned = false;
+  /** `due`: our ping or our pong is not sent yet. `sent`: our ping awaits its pong. */
+  #ping: "none" | "due" | "sent" = "none";
   #idRequests = 0;
   #declines = 0;
   #skips = 0;
@@ -148,6 +151,21 @@ export class ResumableStream implements MovableStream, TransportEvents {
   }
   resume(): void {
     this.#receiver.resume();
+    if (this.#ping === "due") this.#sync();
+  }
+
+  ping(): void {
+    if (this.#ping !== "none") return;
+    this.#ping = "due";
+    this.#sync();
+  }
+  get awaitsPong(): boolean {
+    return this.#ping !== "none";
+  }
+
+  resetUnprocessed(): void {
+    this.#shut();
+    this.#takeTransport()?.endWith(CONTROL.unprocessed);
   }
 
   endWrite(): void {
@@ -317,6 +335,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
 
   #attach(transport: Transport, isSettled: boolean): void {
     this.transport = transport;
+    this.#ping = "none"; // the pong may be lost, and a peer that resumes has reached its app
     transport.events = this;
     transport.isSettled = isSettled;
     transport.isStopped = true;
@@ -351,12 +370,23 @@ export class ResumableStream implements MovableStream, TransportEvents {
       transport.readsAhead = false;
       transport.send(CONTROL.go);
     }
+    if (this.#ping === "due") this.#sendPing(transport);
     if (this.#ownEnd !== "due") return;
     this.#ownEnd = "sent";
     transport.sendEnd();
     if (!this.#isComplete) return;
     this.#takeTransport()?.finish();
     this.#deps.soon(() => this.#reportEnd());
+  }
+
+  #sendPing(transport: Transport): void {
+    if (this.#target !== undefined) {
+      this.#ping = "sent";
+      transport.send(CONTROL.ping);
+    } else if (!this.#receiver.isBuffering) {
+      this.#ping = "none";
+      transport.send(CONTROL.pong);
+    }
   }
 
   // ---- events of the transport and the receiver
@@ -406,21 +436,36 @@ export class ResumableStream implements MovableStream, TransportEvents {
       transport.isPeerKept = this.#target?.crossNetwork === undefined;
     else if (kind === CONTROL.pause) this.#onPeerPause(transport);
     else if (kind === CONTROL.abort) this.#fail("ECONNRESET");
-    else if (!this.#takeOneWay(transport, control)) this.#fail("EPROTO");
+    else {
+      const isAllowed =
+        this.#target === undefined
+          ? this.#takeFromDialler(control)
+          : this.#takeFromAcceptor(transport, control);
+      if (!isAllowed) this.#fail("EPROTO");
+    }
   }
 
-  /**
-   * Handles frames that only one of the two ends may send. Returns false if the frame is not
-   * allowed here.
-   */
-  #takeOneWay(transport: Transport, { kind, body }: Control): boolean {
-    if (this.#target === undefined) {
-      if (kind !== CONTROL.id || this.#id !== undefined) return false;
-      this.#id = readId(body);
-    } else if (kind === CONTROL.requestId) {
-      if (this.#target.crossNetwork === undefined) this.#sendId(transport);
+  /** Handles frames that only the dialling end may send. Returns false on a protocol error. */
+  #takeFromDialler({ kind, body }: Control): boolean {
+    if (kind === CONTROL.id && this.#id === undefined) this.#id = readId(body);
+    else if (kind === CONTROL.ping) {
+      this.#ping = "due";
+      this.#sync();
+    } else return false;
+    return true;
+  }
+
+  /** Handles frames that only the accepting end may send. Returns false on a protocol error. */
+  #takeFromAcceptor(transport: Transport, { kind }: Control): boolean {
+    if (kind === CONTROL.requestId) {
+      if (this.#target?.crossNetwork === undefined) this.#sendId(transport);
     } else if (kind === CONTROL.decline && transport.isPausing && !transport.hasPeerPaused)
       this.#declined(transport);
+    else if (kind === CONTROL.pong && this.#ping === "sent") {
+      this.#ping = "none";
+      this.onRoom();
+    } else if (kind === CONTROL.unprocessed && this.#receiver.received === 0)
+      this.#fail(UNPROCESSED);
     else return false;
     return true;
   }

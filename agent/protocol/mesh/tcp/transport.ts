@@ -159,6 +159,12 @@ export class Transport implements StreamHandler {
     else this.reset();
   }
 
+  /** Sends a last frame, and discards input meanwhile, because a reset could lose that frame. */
+  endWith(kind: ControlKind): void {
+    this.send(kind);
+    this.#linger("aborting", ABORT_MS);
+  }
+
   #linger(state: "finishing" | "aborting", limitMs: number): void {
     if (this.#state !== "open") return;
     this.#state = state;
