@@ -185,7 +185,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     control,
     series: () => [...threads.series, ...older.series, ...logs.series],
     status: () => source.status(),
-    isReady: () => activator.isReady,
+    isReady: () => source.notReadyReason() === undefined,
     encode: async (...all) => (await import("./protocol/otlp/metric-items.ts")).metricItems(...all),
     send: (collector, [item, points]) =>
       threads.exportMetric({ type: "metric", collector, item, points }),
@@ -288,6 +288,6 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     replaced: upgrade.untilReplaced().then(() => logs.flush()),
     stopRequested: own.stopped,
     fatalError: fatalError.promise,
-    stop: () => shutDown(options.drainTimeoutMs, components),
+    stop: () => shutDown(options, components),
   };
 }

@@ -1,9 +1,13 @@
-// The agent's graceful shutdown: stops the subsystems, drains the connections, and then closes the
-// admin listeners and threads. Before a restart, systemd stores the relays.
+// The agent's graceful shutdown: fails readiness, keeps serving for the shutdown delay, stops the
+// subsystems, drains the connections, and then closes the admin listeners and threads. Before a
+// restart, systemd stores the relays.
+import { GATEWAY_SHUTDOWN_DELAY_MS } from "../api/session/admin.ts";
 import type { Timers } from "../base/clock.ts";
+import type { Log } from "../base/log.ts";
 import { OPEN_CONNECTIONS_SLOT, type Slots } from "../base/slots.ts";
 import type { Notifier } from "../os/process/sd-notify.ts";
 import { isUnitStopping } from "../os/process/unit-job.ts";
+import type { AgentOptions } from "./state/options.ts";
 import type { Subsystems } from "./state/subsystem.ts";
 import type { Components } from "./subsystems.ts";
 import { MOVE_LIMIT_MS } from "./upgrade/relay-moves.ts";
@@ -12,6 +16,7 @@ export interface ShutdownDeps extends Components {
   readonly subsystems: Subsystems;
   readonly slots: Slots;
   readonly timers: Timers;
+  readonly log: Log;
 }
 
 /** A thread that has not confirmed cutting its last connections within this time has stalled. */
@@ -19,9 +24,12 @@ const DRAIN_GRACE_MS = 1_000;
 /** Additional time for pending writes to reach the disk. */
 const STOP_GRACE_MS = 5_000;
 
-export async function shutDown(drainTimeoutMs: number, deps: ShutdownDeps): Promise<void> {
+export async function shutDown(options: AgentOptions, deps: ShutdownDeps): Promise<void> {
+  const { drainTimeoutMs } = options;
   const { subsystems, systemd, threads, timers } = deps;
   const { generations, moves } = deps.upgrade;
+  subsystems.isStopping = true;
+  await delayShutdown(options, deps);
   generations.older.detach("stop");
   const store = await storeForRestart(deps);
   const stopped = subsystems.stop();
@@ -35,6 +43,19 @@ export async function shutDown(drainTimeoutMs: number, deps: ShutdownDeps): Prom
   await generations.own.close();
   await threads.stop();
   await Promise.all([deps.pool.stop(), deps.logs.flush()]);
+}
+
+/** Gives load balancers time to see the failed readiness, while the ports still accept. */
+async function delayShutdown(
+  { shutdownDelayMs }: AgentOptions,
+  { control, upgrade, systemd, timers, log }: ShutdownDeps,
+): Promise<void> {
+  const isGateway = (control()?.applier.snapshot?.gateways?.length ?? 0) > 0;
+  const delayMs = shutdownDelayMs ?? (isGateway ? GATEWAY_SHUTDOWN_DELAY_MS : 0);
+  if (delayMs === 0 || upgrade.isReplaced) return; // an old process has no listeners
+  log.info("shutting down after a delay; readiness now fails", { seconds: delayMs / 1_000 });
+  systemd.stopping(delayMs + STOP_GRACE_MS);
+  await new Promise<void>((resolve) => timers.after(delayMs, resolve));
 }
 
 /**

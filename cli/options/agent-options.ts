@@ -45,6 +45,7 @@ export interface AgentOptions {
     readonly tcpIdleTimeoutMs: number;
   };
   readonly drainTimeoutMs: number;
+  readonly shutdownDelayMs: number | undefined;
   readonly upgradeDrainMs: number;
   readonly upgradeProcessesMax: number;
   /** `agent` and its options, as given. */
@@ -158,6 +159,11 @@ const OPTION_HELP: Readonly<Record<string, OptionHelp>> = {
     value: "<n>",
     prose: "time that open requests get to finish at shutdown (default: 10)",
   },
+  "shutdown-delay-seconds": {
+    value: "<n>",
+    prose:
+      "time that the agent keeps accepting after SIGTERM, while /healthz/ready fails (default: 7 on a gateway, otherwise 0)",
+  },
   "upgrade-drain-seconds": {
     value: "<n>",
     prose:
@@ -258,7 +264,10 @@ function checkExclusions({
 function parseGiven(given: ParsedFlags): Omit<AgentOptions, "args"> {
   const one = (name: string): string | undefined => given.values[name]?.at(-1);
   const [metricsAddress, metricsPort] = parseAddressPort(one("metrics"));
-  const upgradeDrain = one("upgrade-drain-seconds");
+  const millisecondsOf = (name: string, secondsMax: number): number | undefined => {
+    const text = one(name);
+    return text === undefined ? undefined : 1_000 * number(name, text, 0, secondsMax);
+  };
   return {
     ...pathsOf(one),
     metricsAddress,
@@ -276,10 +285,8 @@ function parseGiven(given: ParsedFlags): Omit<AgentOptions, "args"> {
     connectionsMax: number("connections-max", one("connections-max") ?? "65536", 1, 10_000_000),
     http: httpOptions(one),
     drainTimeoutMs: 1_000 * number("drain-seconds", one("drain-seconds") ?? "10", 0, 3_600),
-    upgradeDrainMs:
-      upgradeDrain === undefined
-        ? Number.POSITIVE_INFINITY
-        : 1_000 * number("upgrade-drain-seconds", upgradeDrain, 0, 86_400),
+    shutdownDelayMs: millisecondsOf("shutdown-delay-seconds", 3_600),
+    upgradeDrainMs: millisecondsOf("upgrade-drain-seconds", 86_400) ?? Number.POSITIVE_INFINITY,
     upgradeProcessesMax: number(
       "upgrade-processes-max",
       one("upgrade-processes-max") ?? "16",

@@ -2,7 +2,7 @@
 // units. Elsewhere the process is found through its admin socket.
 import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from "node:fs";
 import { dirname } from "node:path";
-import { LOG_DIR } from "../../agent/api/session/admin.ts";
+import { GATEWAY_SHUTDOWN_DELAY_MS, LOG_DIR } from "../../agent/api/session/admin.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
 import { AdminClient, StaleAdminSocket } from "../client/admin-client.ts";
@@ -47,7 +47,8 @@ export async function stopAgent(options: AgentOptions, terminal: Terminal): Prom
   const pid = await pidOfAgent(options);
   if (pid === undefined) return false;
   process.kill(pid, "SIGTERM");
-  if (await hasEnded(pid, options.drainTimeoutMs + STOP_GRACE_MS, terminal)) return true;
+  const { shutdownDelayMs = GATEWAY_SHUTDOWN_DELAY_MS, drainTimeoutMs } = options;
+  if (await hasEnded(pid, shutdownDelayMs + drainTimeoutMs + STOP_GRACE_MS, terminal)) return true;
   process.kill(pid, "SIGKILL");
   if (await hasEnded(pid, STOP_GRACE_MS, terminal)) return true;
   throw new CommandFailure(`the agent (pid ${pid}) does not exit`, "stop it, then leave again");

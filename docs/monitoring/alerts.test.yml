@@ -125,7 +125,7 @@ tests:
         alertname: IronmeshAgentNotReady
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "The agent serves no configuration, or its redirect is missing. Run `meshctl check` on the host." }
+            exp_annotations: { summary: "The agent lacks its configuration, its redirect or a valid certificate. Run `meshctl check` on the host." }
       - eval_time: 10m
         alertname: IronmeshConfigRejected
         exp_alerts:

@@ -55,7 +55,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: The agent serves no configuration, or its redirect is missing. Run `meshctl check` on the host.
+          summary: The agent lacks its configuration, its redirect or a valid certificate. Run `meshctl check` on the host.
       - alert: IronmeshAgentDisconnected
         # An outage of all servers raises one alert, and not one for each host.
         expr: ironmesh_agent_connected == 0 and on () max(up{job="ironmesh-servers"}) == 1

@@ -151,3 +151,9 @@ export const ADMIN_PATHS = {
   /** Available only if the agent was started with --test-faults. */
   fault: "/fault",
 } as const;
+
+/**
+ * The default time that a gateway keeps accepting after its readiness has failed. HAProxy's default
+ * health check needs three failures, 2 s apart.
+ */
+export const GATEWAY_SHUTDOWN_DELAY_MS = 7_000;

@@ -12,7 +12,7 @@ const SOURCE: AdminSource = {
   names: () => [],
   members: unused,
   metrics: () => "",
-  isReady: () => true,
+  notReadyReason: () => undefined,
   setAccessLog: unused,
   setLogLevel: unused,
   renew: unused,

@@ -21,8 +21,8 @@ export interface AdminSource {
    * milliseconds.
    */
   metrics(inSeconds: boolean): AdminResponse["body"];
-  /** True if every thread serves the snapshot. */
-  isReady(): boolean;
+  /** Undefined if the agent is ready. */
+  notReadyReason(): string | undefined;
   setAccessLog(mode: AccessLogMode): void;
   setLogLevel(level: LogLevel, forMs: number): void;
   /** Starts renewal and returns the number of certificates requested. */
@@ -66,9 +66,8 @@ export function handleMetricsRequest(
   if (path === ADMIN_PATHS.metrics || path === ISTIO_METRICS_PATH)
     return text(200, source.metrics(path === ADMIN_PATHS.metrics), PROMETHEUS_TEXT);
   if (path === ADMIN_PATHS.ready) {
-    return source.isReady()
-      ? text(200, "ready\n")
-      : text(503, "not ready: no snapshot is served yet, or the redirect is being restored\n");
+    const reason = source.notReadyReason();
+    return reason === undefined ? text(200, "ready\n") : text(503, `not ready: ${reason}\n`);
   }
   return text(404, `try ${ADMIN_PATHS.metrics} or ${ADMIN_PATHS.ready}\n`);
 }

@@ -15,6 +15,7 @@ import type { Subsystems } from "../state/subsystem.ts";
 import type { DataThreads } from "../supervisor/data-threads.ts";
 import type { UpgradeCoordinator } from "../upgrade/coordinator.ts";
 import type { AgentLogs } from "./agent-logs.ts";
+import { notReadyReason } from "./agent-readiness.ts";
 import type { MetricsExport } from "./metrics-export.ts";
 import type { AdminSource } from "./routes.ts";
 
@@ -54,7 +55,14 @@ export function adminSource(options: AgentOptions, deps: StatusDeps): AdminSourc
     members: () => ({ observer: control()?.host.host ?? "", ...pool.report }),
     names: () => names.names,
     metrics: (inSeconds) => metrics.scrape(inSeconds),
-    isReady: () => activator.isReady,
+    notReadyReason: () =>
+      notReadyReason({
+        isStopping: deps.subsystems.isStopping,
+        isServing: activator.isReady,
+        snapshot: control()?.applier.snapshot,
+        certificates: control()?.identities.identities ?? [],
+        wallMs: deps.clock.wallMs(),
+      }),
     setAccessLog: (mode) => threads.setAccessLog(mode),
     setLogLevel: (level, forMs) => logs.setLevel(level, forMs),
     fault: (thread, kind) => {

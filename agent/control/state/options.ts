@@ -59,6 +59,11 @@ export interface AgentOptions {
    */
   readonly drainTimeoutMs: number;
   /**
+   * Time between the signal and the drain, in which readiness fails and all ports still accept.
+   * Default: GATEWAY_SHUTDOWN_DELAY_MS on a host that serves a Gateway, otherwise 0.
+   */
+  readonly shutdownDelayMs: number | undefined;
+  /**
    * How long an old process may serve connections that cannot be handed over. Default Infinity. A
    * limit cuts long streams and frees that process's memory.
    */

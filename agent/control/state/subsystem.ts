@@ -30,6 +30,8 @@ export interface Subsystem {
  * from first to last. All hooks of a phase start in one tick, so no event can come between them.
  */
 export class Subsystems {
+  /** True from the signal on. `stop` may run some seconds later. */
+  isStopping = false;
   readonly #all: Subsystem[] = [];
 
   add(...subsystems: readonly Subsystem[]): void {

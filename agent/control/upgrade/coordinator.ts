@@ -1,6 +1,7 @@
 // Coordinates both sides of an in-place upgrade. A process takes over from its predecessor, serves
 // as the host's agent, and later hands over to its successor. upgrade.ts has the handover's states.
 import type { AgentStatus } from "../../api/session/admin.ts";
+import { err } from "../../base/result.ts";
 import type { SharedSlots } from "../../base/slots.ts";
 import { findBuilds, signalProcess } from "../../os/process/builds.ts";
 import {
@@ -86,7 +87,8 @@ export class UpgradeCoordinator {
         timers,
         log,
         builds: findBuilds(options, process.execPath),
-        start: (target) => this.#upgrade.run(target),
+        start: async (target) =>
+          subsystems.isStopping ? err("the agent is shutting down") : this.#upgrade.run(target),
         signal: signalProcess,
         healthProblem: () => healthProblemOf(deps.status()),
       },

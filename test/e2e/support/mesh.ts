@@ -189,12 +189,12 @@ export class Mesh {
     return this.hosts.run("c", command, { uid: UID.agent });
   }
 
-  kill(name: Member | "server"): Promise<void> {
+  kill(name: Member | "server", signal: "SIGKILL" | "SIGTERM" = "SIGKILL"): Promise<void> {
     const child = name === "server" ? this.#server : this.#agents.get(name);
     if (child === undefined) throw new Error(`${name} was not started`);
     if (child.exitCode !== null || child.signalCode !== null) return Promise.resolve();
     const ended = new Promise<void>((resolve) => child.once("exit", () => resolve()));
-    child.kill("SIGKILL");
+    child.kill(signal);
     return ended;
   }
 

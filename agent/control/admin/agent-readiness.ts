@@ -1,0 +1,28 @@
+// The agent's readiness, for `/healthz/ready` and its metric. A load balancer sends traffic only to
+// a ready host, so readiness fails before the host stops serving, and while it cannot serve.
+import type { Snapshot } from "../../policy/snapshot.ts";
+
+export interface ReadinessFacts {
+  readonly isStopping: boolean;
+  /** True if every thread serves the snapshot, and the redirect is in place. */
+  readonly isServing: boolean;
+  readonly snapshot: Pick<Snapshot, "host" | "workloads"> | undefined;
+  readonly certificates: readonly { readonly identity: string; readonly notAfterMs: number }[];
+  readonly wallMs: number;
+}
+
+/** Returns why the agent is not ready, or undefined if it is. */
+export function notReadyReason(facts: ReadinessFacts): string | undefined {
+  const { snapshot, certificates, wallMs } = facts;
+  if (facts.isStopping) return "the agent is shutting down";
+  if (!facts.isServing || snapshot === undefined)
+    return "no snapshot is served yet, or the redirect is being restored";
+  const isValid = new Map(certificates.map((one) => [one.identity, one.notAfterMs > wallMs]));
+  // Other workloads do not count, nor does a gateway that never had a certificate. A namespace's
+  // writer could otherwise take the whole host out of its load balancer.
+  const expired = snapshot.workloads.find(
+    ({ selector, identity }) => selector.is === "agent" && isValid.get(identity) === false,
+  );
+  const identity = isValid.get(snapshot.host.identity) ? expired?.identity : snapshot.host.identity;
+  return identity && `no valid certificate for ${identity}; see \`meshctl status --agent\``;
+}
