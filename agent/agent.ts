@@ -3,6 +3,7 @@
 //
 // Startup order: load keys and the last good snapshot from disk, start serving, apply the redirect,
 // and only then connect to the config server. The first three steps work without any server.
+
 import { availableParallelism } from "node:os";
 import { SeededRandom } from "./base/clock.ts";
 import { Lazy } from "./base/lazy.ts";
@@ -20,6 +21,7 @@ import { type Control, startControl } from "./control/control.ts";
 import { GossipPool } from "./control/gossip/gossip-pool.ts";
 import { DnsCache } from "./control/host/dns-cache.ts";
 import { type HostComponents, makeHostComponents } from "./control/host/host-components.ts";
+import { watchUnstoredSecrets } from "./control/identity/gateway-secrets.ts";
 import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
 import { issuerKeyStore } from "./control/identity/jwks-store.ts";
 import { shutDown } from "./control/shutdown.ts";
@@ -31,6 +33,7 @@ import { ThreadCount } from "./control/supervisor/thread-count.ts";
 import type { FromThread, ToThread } from "./control/supervisor/thread-messages.ts";
 import { UpgradeCoordinator } from "./control/upgrade/coordinator.ts";
 import { holdsRelays } from "./control/upgrade/relay-moves.ts";
+import { StateFiles } from "./io/state-files.ts";
 import { hostAddresses, listensIpv6 } from "./os/host/host-facts.ts";
 import { closeLeftBehind } from "./os/loop/leaked-fds.ts";
 import { Notifier, type ServiceManager } from "./os/process/sd-notify.ts";
@@ -87,8 +90,9 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
 
   const logs = new AgentLogs(options, { clock, timers, onLevel: () => threads.syncLogLevel() });
   const { log } = logs;
-  const common = { clock, timers, random, log };
-  const threadCount = new ThreadCount(stateDir, log);
+  const files = new StateFiles(stateDir, { timers, log }, predecessor?.unstored);
+  const common = { clock, timers, random, log, files };
+  const threadCount = new ThreadCount(files);
   let filePages: FilePages | undefined;
   const memoryTrimmer = new MemoryTrimmer({
     timers,
@@ -110,7 +114,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   });
   const issuerKeys = new JwksRefresher({
     ...common,
-    store: issuerKeyStore(stateDir, () => !upgrade.isReplaced),
+    store: issuerKeyStore(files),
     fetch: async (url, timeoutMs) => {
       const { fetchIssuerKeys } = await import("./control/identity/jwks-fetch.ts"); // few hosts need it
       const { applier, client } = control() ?? {};
@@ -141,8 +145,9 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     onSeries: (series) => metrics.onSeries(series),
     onFatal: fatalError.reject,
   });
+  watchUnstoredSecrets(files, (unstored) => threads.publishUnstoredFiles(unstored));
   const pool: GossipPool = new GossipPool(
-    { hasIpv6, stateDir, address: demo?.address },
+    { hasIpv6, address: demo?.address },
     {
       ...common,
       slots,
@@ -252,7 +257,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     );
     void pool.list.load(); // so that the hello can include its tags
     startedControl = await startControl(
-      { stateDir, agentVersion: AGENT_VERSION, slotFirst: SLOT_FIRST, slotCapacity: SLOTS },
+      { agentVersion: AGENT_VERSION, slotFirst: SLOT_FIRST, slotCapacity: SLOTS },
       {
         ...common,
         hostAddresses: demo === undefined ? hostAddresses : () => [demo.address],

@@ -73,9 +73,12 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
     ]);
   const [{ capturedOf }, { readHostResolvers }] = names;
   const { stateDir } = options;
-  const stored = { stateDir, build: agent.AGENT_BUILD, addresses: facts.hostAddresses() };
+  const stored = { build: agent.AGENT_BUILD, addresses: facts.hostAddresses() };
   const log = await stderrLog();
   const { RedirectCommand } = await import("../agent/redirect/auto-revert.ts");
+  const { StateFiles } = await import("../agent/io/state-files.ts");
+  const { systemTimers } = await import("../agent/os/sys/clock.ts");
+  const files = new StateFiles(stateDir, { timers: systemTimers(), log });
   const { ContainerCgroups } = await import("../agent/os/host/container-cgroups.ts");
   return new RedirectCommand(
     {
@@ -101,8 +104,8 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
       ...how,
       print: (line) => void process.stderr.write(`${line}\n`),
       runner: hostRunner(),
-      owners: users.ownersOfHost(hostRunner(), new ContainerCgroups(stateDir)),
-      loadSnapshot: () => readStoredSnapshot(stored, { log }),
+      owners: users.ownersOfHost(hostRunner(), new ContainerCgroups(files)),
+      loadSnapshot: () => readStoredSnapshot(stored, { files, log }),
     },
   ).run(verb);
 }

@@ -505,7 +505,7 @@ async function joinPool(
     { ...deps, random, heartbeats: WATCHED_BY_OTHERS, onHealth: () => undefined },
   );
   hub.gossip.addServer();
-  const list = new PoolList({}, { ...deps, onChange: (pool) => session.update(pool) });
+  const list = new PoolList({ ...deps, onChange: (pool) => session.update(pool) });
   const feed = hub.gossip.feedFor(SERVER_MEMBER, undefined);
   hub.gossip.onMembers = () => {
     const message = feed();

@@ -87,7 +87,7 @@ export class SnapshotActivator {
     await this.#waiters.until(KEYS_WAIT_MS, () =>
       workloads.every((one) => this.#keyedIdentities.has(one.identity)),
     );
-    await threadCount.write(snapshot.dataThreads);
+    threadCount.write(snapshot.dataThreads);
     subsystems.prepare(snapshot);
     if (this.#serving === undefined && redirect.isAbsent) slots.write(FIRST_RULES_SLOT, 1);
     this.#publish(snapshot);

@@ -1,8 +1,10 @@
 // Tests the modules that an agent loads at startup, and its startup errors.
+
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
+import { stateFilesIn } from "../../test/support/base/state-files.ts";
 import { SeededRandom } from "../base/clock.ts";
 import { SILENT_LOG } from "../base/log.ts";
 import { SharedSlots } from "../base/slots.ts";
@@ -59,10 +61,11 @@ test("startup fails with a clear error if the host has not joined or its state i
   const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-control-"));
   const start = () =>
     startControl(
-      { stateDir, agentVersion: "1", slotFirst: 0, slotCapacity: 100 },
+      { agentVersion: "1", slotFirst: 0, slotCapacity: 100 },
       {
         clock: { nowMs: () => 0, wallMs: () => 0 },
         timers: { after: () => ({ cancel() {} }) },
+        files: stateFilesIn(stateDir),
         random: new SeededRandom(1),
         log: SILENT_LOG,
         hostAddresses: () => [],

@@ -1,12 +1,15 @@
 // Wires up an agent's control plane client: serves the configuration stored on disk first, then
 // connects to the config server. agent.ts supplies kernel access and the callbacks to the data
 // threads. Nothing here makes traffic decisions.
+
+import { hostIdentity } from "../api/schema/spiffe.ts";
 import type { DecisionResponse } from "../api/session/decisions.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import { Lazy } from "../base/lazy.ts";
 import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
 import type { Slots } from "../base/slots.ts";
+import type { StateFiles } from "../io/state-files.ts";
 import type { TableView } from "../observe/metrics/prometheus.ts";
 import { startCompilerThread } from "../os/sys/thread.ts";
 import type { TrustBundle } from "../pki/trust-bundle.ts";
@@ -27,6 +30,7 @@ import { DiskIdentityFiles } from "./identity/identity-files.ts";
 import { EdgeReporter } from "./session/edge-reporter.ts";
 import { RolloutReporter } from "./session/rollout-reporter.ts";
 import { ServerSession, type SessionDeps } from "./session/server-session.ts";
+import { StorageReporter } from "./session/storage-reporter.ts";
 import { WebSocketTransport } from "./session/websocket-transport.ts";
 import {
   type HostState,
@@ -34,13 +38,12 @@ import {
   openTrust,
   readHostState,
   recordRemoval,
-  writeTrust,
+  storeTrust,
 } from "./state/host-state.ts";
 import { AGENT_BUILD } from "./state/options.ts";
 import type { ThreadKeys } from "./supervisor/thread-messages.ts";
 
 export interface ControlConfig {
-  readonly stateDir: string;
   readonly agentVersion: string;
   /** Range of shared-memory slots for clusters and endpoints: [slotFirst, slotCapacity). */
   readonly slotFirst: number;
@@ -48,6 +51,7 @@ export interface ControlConfig {
 }
 
 export interface ControlDeps {
+  readonly files: StateFiles;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly random: Random;
@@ -87,7 +91,7 @@ export interface Control {
   /** For one-off requests to the config server. */
   readonly client: ServerClient;
   readonly trust: TrustBundle;
-  /** Resolves when pending writes are on disk. */
+  /** Resolves after an attempt to store all state. */
   stop(): Promise<void>;
   /** Restarts after stop(), when the successor process failed to take over. */
   resume(): void;
@@ -101,10 +105,11 @@ export interface Control {
  * afterwards.
  */
 export async function startControl(config: ControlConfig, deps: ControlDeps): Promise<Control> {
-  const host = await openHost(config.stateDir);
-  const trust = await openTrust(config.stateDir);
-  const choice = await openServerChoice(config.stateDir, host, deps);
-  const identities: CertificateRenewer = makeIdentities(config, { ...deps, choice }, host, trust);
+  const { files } = deps;
+  const host = await openHost(files.directory);
+  const trust = await openTrust(files);
+  const choice = await openServerChoice(files, host, deps);
+  const identities: CertificateRenewer = makeIdentities({ ...deps, choice }, host, trust);
   let successorKeys: ThreadKeys | undefined;
   const tls = (): ServerTlsOptions =>
     serverTls(trust, successorKeys?.identities[0] ?? identities.own);
@@ -121,7 +126,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   const stepDeps: StepDeps = {
     ...deps,
     host: host.host,
-    stateDir: config.stateDir,
+    stateDir: files.directory,
     trust,
     client,
     identities: () => identities.identities,
@@ -138,8 +143,18 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     evaluate: async (step) => (await adoptSteps.load()).evaluate(step),
     update: (step) => adoptSteps.value?.update(step),
   };
-  const applier: ConfigApplier = makeConfigApplier(config, { ...deps, onSnapshot, steps }, host);
-  const credentials = new GatewaySecrets(config.stateDir, deps);
+  const reportStorage = (): void => session.reportStorage();
+  const applier: ConfigApplier = makeConfigApplier(
+    config,
+    { ...deps, onSnapshot, steps, onWritten: reportStorage },
+    host,
+  );
+  const storage = new StorageReporter(hostIdentity(host.trustDomain, host.host), {
+    files,
+    unstoredFrom: () => applier.unstoredFrom,
+    onChange: reportStorage,
+  });
+  const credentials = new GatewaySecrets(deps);
   const session: ServerSession = new ServerSession(
     {
       host: host.host,
@@ -152,8 +167,9 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       transport: new WebSocketTransport({ ...deps, tls }),
       applier,
       credentials,
+      storage,
       choice,
-      onRemoved: () => void recordRemoval(config.stateDir, host, deps.log),
+      onRemoved: () => recordRemoval(files, host),
       // Loaded lazily, to keep ASN.1 out of startup.
       verifySigned: async (signed) =>
         (await import("./session/manifest.ts")).verifySigned(signed, trust, deps.clock.wallMs()),
@@ -170,7 +186,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     snapshot: () => applier.snapshot,
     report: (report) => session.report(report),
   });
-  await identities.boot();
+  await Promise.all([identities.boot(), storage.load()]);
   identities.start();
   reporter.start();
   await applier.bootCompiled();
@@ -202,6 +218,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       credentials.stop();
       identities.stop();
       await applier.flush();
+      await files.flush();
     },
     resume: () => {
       isStopped = false;
@@ -223,7 +240,6 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
 }
 
 function makeIdentities(
-  { stateDir }: ControlConfig,
   deps: ControlDeps & { readonly choice: ClientConfig },
   host: HostState,
   trust: TrustBundle,
@@ -235,14 +251,14 @@ function makeIdentities(
     { host: host.host },
     {
       ...deps,
-      files: new DiskIdentityFiles({ stateDir }, deps),
+      files: new DiskIdentityFiles(deps),
       client: new HttpsServerClient(deps.choice, { tls }),
       maker: new PkiCertificateMaker({ trustDomain: host.trustDomain }, deps.clock),
       trust,
       onIdentities: publishKeys,
-      onTrust: async () => {
+      onTrust: () => {
         publishKeys();
-        await writeTrust(stateDir, trust);
+        storeTrust(deps.files, trust);
       },
     },
   );
@@ -251,15 +267,15 @@ function makeIdentities(
 
 function makeConfigApplier(
   config: ControlConfig,
-  deps: ControlDeps & { readonly steps: StepGate },
+  deps: ControlDeps & { readonly steps: StepGate; onWritten(): void },
   host: HostState,
 ): ConfigApplier {
-  const { stateDir, slotFirst, slotCapacity } = config;
+  const { slotFirst, slotCapacity } = config;
   return new ConfigApplier(
     { host: host.host, slotFirst, slotCapacity },
     {
       ...deps,
-      store: new DiskSnapshotStore({ stateDir, build: AGENT_BUILD }, deps),
+      store: new DiskSnapshotStore({ build: AGENT_BUILD }, deps),
       compile: loadCompiler,
       threadCompiler: new CompilerThreads({ log: deps.log, start: startCompilerThread }),
     },

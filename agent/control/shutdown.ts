@@ -35,6 +35,7 @@ export async function shutDown(drainTimeoutMs: number, deps: ShutdownDeps): Prom
   await generations.own.close();
   await threads.stop();
   await Promise.all([deps.pool.stop(), deps.logs.flush()]);
+  await deps.files.pause();
 }
 
 /**

@@ -1,5 +1,8 @@
 // The list of the agent's subsystems, and the part of each in a snapshot, an upgrade and a stop.
 // A subsystem comes after those that it uses. A pause and a stop run through the list in reverse.
+
+import type { AgentWarning } from "../api/session/admin.ts";
+import type { StateFiles } from "../io/state-files.ts";
 import type { Notifier } from "../os/process/sd-notify.ts";
 import type { MemoryTrimmer } from "../os/sys/memory.ts";
 import type { AgentLogs } from "./admin/agent-logs.ts";
@@ -17,6 +20,7 @@ import type { UpgradeCoordinator } from "./upgrade/coordinator.ts";
 
 /** The components on the agent's main thread. */
 export interface Components {
+  readonly files: StateFiles;
   readonly pool: GossipPool;
   readonly upgrade: UpgradeCoordinator;
   readonly systemd: SystemdStatus;
@@ -36,10 +40,15 @@ export interface Components {
 
 export function subsystemsOf(components: Components): Subsystem[] {
   const { pool, upgrade, systemd, notifier, threads, control, names, issuerKeys } = components;
-  const { metrics, logs, adminListeners, memoryTrimmer } = components;
+  const { files, metrics, logs, adminListeners, memoryTrimmer } = components;
   const { redirect, portConflicts, containers, taskNetworks, probes } = components.host;
   const { older, own } = upgrade.generations;
   return [
+    {
+      // The upgrade and the shutdown pause the files after all subsystems have written theirs.
+      resume: () => files.resume(),
+      warnings: () => [storageWarning(files.problem)],
+    },
     {
       apply: (snapshot) => pool.useSnapshot(snapshot),
       // Gossip continues until the successor serves. A gateway between networks would reset the
@@ -126,3 +135,12 @@ export function subsystemsOf(components: Components): Subsystem[] {
     { shrink: () => memoryTrimmer.soon(), stop: () => memoryTrimmer.stop() },
   ];
 }
+
+const storageWarning = (problem: string | undefined): AgentWarning | undefined =>
+  problem === undefined
+    ? undefined
+    : {
+        code: "state_write_failed",
+        message: `${problem}; the agent works from memory, and a restart would use older state`,
+        hint: "free space there, or make it writable for the agent's user; the agent retries by itself",
+      };

@@ -34,7 +34,7 @@ export async function writeDurably(path: string, text: string, mode?: number): P
     }
     await rename(draft, path);
   } catch (cause) {
-    await rm(draft, { force: true });
+    await rm(draft, { force: true }).catch(() => undefined); // the first error names the cause
     throw cause;
   }
   await flushDirectory(directory);
@@ -176,7 +176,8 @@ export async function namesIn(directory: string): Promise<string[]> {
   }
 }
 
-async function flushDirectory(path: string): Promise<void> {
+/** Makes a directory's entries survive a power loss. */
+export async function flushDirectory(path: string): Promise<void> {
   const directory = await open(path, "r");
   try {
     await directory.sync();

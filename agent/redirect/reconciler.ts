@@ -1,10 +1,12 @@
 // Reconciles the host's redirect rules with the snapshot. It applies everything when rules change,
 // and single set elements when only endpoints change.
+
 import { dirname } from "node:path";
 import type { Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
 import { Serial } from "../base/serial.ts";
+import type { StateFiles } from "../io/state-files.ts";
 import type { ConntrackSocket } from "../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../os/process/exec.ts";
 import type { ReportedCalls } from "../os/tcp/original-destinations.ts";
@@ -35,7 +37,7 @@ import {
   redirectInputOf,
   usersOf,
 } from "./redirect-input.ts";
-import { isWithheld, optionsInForce, saveOptions } from "./undo-records.ts";
+import { isWithheld, optionsInForce, storeOptions } from "./undo-records.ts";
 
 /** Poll interval for users and slices that were added, removed or recreated. */
 const POLL_EVERY_MS = 1_000;
@@ -58,6 +60,7 @@ export interface RedirectReconcilerDeps {
   /** Connections of local programs that were redirected to this agent. */
   redirectedCalls(): Promise<ReportedCalls>;
   hostAddresses(): readonly string[];
+  readonly files: StateFiles;
   readonly runner: Runner;
   readonly owners: HostOwners;
   readonly timers: Timers;
@@ -364,8 +367,7 @@ export class RedirectReconciler {
       this.#change(plan.value, before, `${snapshot.epoch}.${snapshot.version}`),
     );
     if (!done.ok) return done;
-    if (this.#applied === plan.value)
-      saveOptions({ stateDir: this.#stateDir, uid: settings.agentUid }, settings);
+    if (this.#applied === plan.value) storeOptions(this.#deps.files, settings);
     const weaknesses = [able.weakness, this.#weakness].filter((one) => one !== undefined);
     return ok(weaknesses.length === 0 ? undefined : weaknesses.join("; "));
   }

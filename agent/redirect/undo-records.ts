@@ -6,6 +6,7 @@
 //
 // The state is the file name's suffix. rename(2) is atomic, so exactly one of a confirmation and an
 // undo wins, and neither needs free disk space.
+
 import {
   closeSync,
   constants,
@@ -17,6 +18,7 @@ import {
   rmSync,
 } from "node:fs";
 import { flushSync, writeAtomicSync } from "../io/atomic-file.ts";
+import type { StateFiles } from "../io/state-files.ts";
 import { mapArena } from "../os/sys/ffi.ts";
 import { CLOCK_MONOTONIC, openLibc } from "../os/sys/libc.ts";
 import type { RedirectInput } from "./plan/input.ts";
@@ -211,6 +213,11 @@ export function saveOptions(state: StateDirOwner, options: RuleOptions): void {
   } catch {
     // The disk is full or read-only. An undo then removes the rules, and `redirect apply` announces that beforehand.
   }
+}
+
+/** Like saveOptions(), in the agent, which retries a failed write. */
+export function storeOptions(files: StateFiles, options: RuleOptions): void {
+  void files.store(OPTIONS_FILE, JSON.stringify(ruleOptionsOf(options)));
 }
 
 export const savedOptions = (stateDir: string): RuleOptions | undefined =>

@@ -1,9 +1,11 @@
 // Dispatches the messages that a data thread receives from the main thread.
+
 import type { Lazy } from "../base/lazy.ts";
 import type { ThreadConfig, ToThread } from "../control/supervisor/thread-messages.ts";
 import type { DenialLog } from "../observe/logs/denial-log.ts";
 import type { SeriesTable } from "../observe/metrics/series.ts";
 import type { threadCalls } from "../os/thread-listeners.ts";
+import { useUnstoredFiles } from "../os/tls/credential-files.ts";
 import type { SnapshotPiece } from "../policy/lookup/snapshot-chunks.ts";
 import type { HboneDialer } from "../protocol/http2/pools/hbone-dialer.ts";
 import type { DnsRefresher } from "../proxy/dns/refresher.ts";
@@ -82,6 +84,9 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
         connectCheck.started
           ?.then((check) => check.onReply(message.requestId, message.known, message.threads))
           .catch(bug);
+        return;
+      case "unstored_files":
+        useUnstoredFiles(message.files);
         return;
       case "containers":
         plane.containers.update(message.names);

@@ -1,5 +1,5 @@
-// Implements `apply --wait`: polls until every connected agent runs the applied version, or one
-// rejects it.
+// Implements `apply --wait`: polls until every connected agent runs the applied version and has
+// stored it. It fails if an agent rejects the version or cannot store it.
 import type { HostStatus } from "../../agent/api/operator/operator-api.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
@@ -28,8 +28,13 @@ export async function waitForAgents(
     const connected = hosts.filter((host) => host.isConnected);
     const refusing = connected.filter((host) => (host.nack?.version ?? -1) >= version);
     if (refusing.length > 0) throw refused(refusing, version);
-    const late = connected.filter((host) => (host.ackedVersion ?? -1) < version);
+    const isUnstored = (host: HostStatus): boolean => (host.unstoredFrom ?? Infinity) <= version;
+    const late = connected.filter(
+      (host) => (host.ackedVersion ?? -1) < version || (isUnstored(host) && !hasWriteFailed(host)),
+    );
     if (late.length === 0) {
+      const unstored = connected.filter(isUnstored);
+      if (unstored.length > 0) throw notStored(unstored, version);
       const disconnected = hosts.filter((host) => !host.isConnected).map((host) => host.name);
       return { agents: connected.length, tookMs, disconnected };
     }
@@ -49,6 +54,18 @@ function refused(hosts: readonly HostStatus[], version: number): CommandFailure 
   return new CommandFailure(
     [`refused version ${version} and still run the one before:`, ...reasons].join("\n"),
     "correct the resources and apply again, or upgrade those agents",
+  );
+}
+
+/** See StorageReport. Another file's problem says nothing about the version. */
+const hasWriteFailed = ({ unstoredFrom, storageProblem }: HostStatus): boolean =>
+  unstoredFrom === 0 && storageProblem !== undefined;
+
+function notStored(hosts: readonly HostStatus[], version: number): CommandFailure {
+  const reasons = hosts.map((host) => `  ${host.name}: ${clean(host.storageProblem ?? "")}`);
+  return new CommandFailure(
+    [`version ${version} is enforced, but not stored on these hosts:`, ...reasons].join("\n"),
+    "repair their disks; the agents retry by themselves. Until then, an agent that restarts without a server runs an older version",
   );
 }
 

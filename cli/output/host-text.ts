@@ -31,7 +31,8 @@ export function configVersionText(host: HostStatus, status: MeshStatus): string 
   const closed = (host.failClosed ?? []).map(
     ({ document, unknown }) => `${document} (${unknown.join(", ")})`,
   );
-  const version = runningVersion(host, status);
+  const unstored = host.storageProblem === undefined ? "" : `, NOT STORED: ${host.storageProblem}`;
+  const version = `${runningVersion(host, status)}${unstored}`;
   return closed.length === 0 ? version : `${version}, FAIL-CLOSED: ${closed.join("; ")}`;
 }
 

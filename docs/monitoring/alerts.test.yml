@@ -112,6 +112,8 @@ tests:
       - { series: 'ironmesh_agent_ready{instance="b"}', values: "1x10" }
       - { series: 'ironmesh_config_rejected{instance="a"}', values: "1x10" }
       - { series: 'ironmesh_config_rejected{instance="b"}', values: "0x10" }
+      - { series: 'ironmesh_state_write_failed{instance="a"}', values: "1x10" }
+      - { series: 'ironmesh_state_write_failed{instance="b"}', values: "0x10" }
       - { series: 'ironmesh_series_overflow{instance="a"}', values: "1x10" }
       - { series: 'ironmesh_series_overflow{instance="b"}', values: "0x10" }
       - { series: 'ironmesh_server_ready{instance="a"}', values: "0x10" }
@@ -126,6 +128,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
             exp_annotations: { summary: "The agent serves no configuration, or its redirect is missing. Run `meshctl check` on the host." }
+      - eval_time: 10m
+        alertname: IronmeshStateNotStored
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The agent cannot write its state, so a restart would use older policies. Run `meshctl check` on the host." }
       - eval_time: 10m
         alertname: IronmeshConfigRejected
         exp_alerts:

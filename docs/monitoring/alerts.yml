@@ -69,6 +69,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The agent rejected the newest version and runs an older one. Run `meshctl status`.
+      - alert: IronmeshStateNotStored
+        expr: ironmesh_state_write_failed == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The agent cannot write its state, so a restart would use older policies. Run `meshctl check` on the host.
       - alert: IronmeshCertificateNotRenewed
         # Renewal begins at half of the lifetime.
         expr: |

@@ -54,10 +54,6 @@ export async function returningHost(
   const facts = readCertificate(chain[0] ?? "");
   if (facts === undefined) return refuse("the client certificate cannot be read");
   const { notBeforeMs, notAfterMs } = facts;
-  const expiredForMs = clock.wallMs() - notAfterMs;
-  const date = new Date(notAfterMs).toISOString();
-  if (expiredForMs > returnGraceMs)
-    return refuse(`the host's certificate expired on ${date}, which is too long ago`);
   // TLS reports "expired" for a certificate from any CA. So verify the whole chain as of its last
   // valid moment.
   const trust = { trustDomain: issuer.trustDomain, roots: issuer.trustBundle };
@@ -67,13 +63,20 @@ export async function returningHost(
   const host = await hostOf(presented, issuer.trustDomain, store);
   if (!host.ok) return refuse(host.error);
   const { name } = host.value;
+  // A host that could not store its renewals returns with the certificate on its disk (ADR 95).
+  const issuedMs = hub.certificateExpiryOf(name) ?? notAfterMs;
+  const storedMs = hub.storedCertificateExpiryOf(name) ?? issuedMs;
+  const endedMs = storedMs === notAfterMs ? Math.max(notAfterMs, issuedMs) : notAfterMs;
+  if (returnGraceMs === 0 || clock.wallMs() - endedMs > returnGraceMs) {
+    const date = new Date(notAfterMs).toISOString();
+    return refuse(`the host's certificate expired on ${date}, which is too long ago`);
+  }
   const waitMs = deps.startedMs + HOSTS_FIRST_MS - clock.nowMs();
   if (waitMs > 0) return err({ is: "too_soon", waitMs });
-  // A host that has a valid certificate was not off for long, and may be rebooting. Otherwise only
-  // its last certificate is accepted, or the one before, because a renewal's response may have been
-  // lost.
-  const newestMs = hub.certificateExpiryOf(name) ?? notAfterMs;
-  if (newestMs > clock.wallMs() || newestMs - notAfterMs > notAfterMs - notBeforeMs)
+  // A host that has stored a valid certificate was not off for long, and may be rebooting. Otherwise
+  // only its last certificate is accepted, or the one before, because a renewal's response may have
+  // been lost.
+  if (storedMs > clock.wallMs() || storedMs - notAfterMs > notAfterMs - notBeforeMs)
     return refuse(
       `${name} has had newer certificates: this machine is a clone of it, or was restored`,
     );

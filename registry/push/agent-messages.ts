@@ -3,7 +3,7 @@
 
 import * as z from "zod";
 import { isPoolTag } from "../../agent/api/session/gossip.ts";
-import type { AgentMessage } from "../../agent/api/session/session.ts";
+import { type AgentMessage, STORAGE_PROBLEM_CHARS_MAX } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { decisionReply } from "./decision-message.ts";
 import { edgeReport } from "./edge-message.ts";
@@ -24,6 +24,11 @@ export const NACK_REASON_CHARS_MAX = 1024;
 
 const poolTag = z.string().refine(isPoolTag);
 const position = { epoch: z.int().nonnegative(), version: z.int().nonnegative() };
+const storage = z.strictObject({
+  unstoredFrom: z.int().nonnegative().optional(),
+  problem: z.string().max(STORAGE_PROBLEM_CHARS_MAX).optional(),
+  certificateNotAfterMs: z.int().nonnegative().optional(),
+});
 const message = z.discriminatedUnion("type", [
   z.strictObject({
     type: z.literal("hello"),
@@ -34,8 +39,10 @@ const message = z.discriminatedUnion("type", [
     chunks: z.array(z.string().length(64)).max(UNITS_KNOWN_MAX),
     features: z.array(z.string().max(64)).max(FEATURES_MAX),
     members: z.strictObject({ list: poolTag, access: poolTag }).optional(),
+    storage: storage.optional(),
   }),
-  z.strictObject({ type: z.literal("ack"), ...position }),
+  z.strictObject({ type: z.literal("ack"), ...position, storage: storage.optional() }),
+  z.strictObject({ type: z.literal("storage"), storage }),
   edgeReport,
   reportReply,
   rolloutReport,

@@ -16,7 +16,11 @@ import type { EdgeReport } from "../../agent/api/session/edges.ts";
 import type { HostReport } from "../../agent/api/session/host-report.ts";
 import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
-import type { AgentMessage, ServerMessage } from "../../agent/api/session/session.ts";
+import type {
+  AgentMessage,
+  ServerMessage,
+  StorageReport,
+} from "../../agent/api/session/session.ts";
 import {
   CLONE_CLOSE_CODE,
   NOT_ENTITLED_CLOSE_CODE,
@@ -119,7 +123,7 @@ export interface SessionDeps extends FeedDeps {
   openSecret?(secret: SealedSecret): string | undefined;
   /** Called after a valid hello. The hub must call admit() or close(), now or later. */
   claim(session: AgentSession): void;
-  /** Called on admission, after each ack and nack, and at the end. */
+  /** Called on admission, after each ack, nack and storage report, and at the end. */
   changed(session: AgentSession): void;
 }
 
@@ -164,6 +168,7 @@ export class AgentSession {
   #acked: Position | undefined;
   #running: Position | undefined;
   #nack: Nack | undefined;
+  #storage: StorageReport | undefined;
   #agentVersion = "";
   #members: MemberFeed | undefined;
   readonly #credentials = new CredentialOffer();
@@ -206,6 +211,10 @@ export class AgentSession {
   get nack(): Nack | undefined {
     return this.#nack;
   }
+  /** The agent's latest report. */
+  get storage(): StorageReport | undefined {
+    return this.#storage;
+  }
   get agentVersion(): string {
     return this.#agentVersion;
   }
@@ -213,6 +222,7 @@ export class AgentSession {
   receive(text: string): void {
     if (this.#state === "closed") return;
     const message = parseAgentMessage(text);
+    if (message.ok && "storage" in message.value) this.#storage = message.value.storage;
     if (!message.ok) this.close(CLOSE.badMessage, message.error);
     else if (message.value.type === "hello") this.#greet(message.value);
     else if (message.value.type === "edges" || message.value.type === "rollouts")
@@ -221,7 +231,13 @@ export class AgentSession {
     else if (message.value.type === "report") this.#reports?.onReply(message.value);
     else if (message.value.type === "upgrade") this.#upgrades.onReply(message.value);
     else if (message.value.type === "tap") this.#taps.onReply(message.value);
+    else if (message.value.type === "storage") this.#onStorage();
     else this.#onAckOrNack(message.value);
+  }
+
+  #onStorage(): void {
+    if (this.#state === "awaiting_hello") this.close(CLOSE.badMessage, "storage before hello");
+    else if (this.#isAdmitted) this.#deps.changed(this);
   }
 
   #onReport(report: EdgeReport | RolloutReport): void {

@@ -7,6 +7,7 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { EdgeReport } from "../../agent/api/session/edges.ts";
 import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
+import type { StorageReport } from "../../agent/api/session/session.ts";
 import { cloneReason } from "../../agent/api/session/session.ts";
 import type { Tap, TapResult } from "../../agent/api/session/taps.ts";
 import {
@@ -61,6 +62,8 @@ export interface AgentStatus {
   readonly acked?: Position;
   /** Why it runs an older version than it was sent. */
   readonly nack?: Position & { readonly reasons: readonly string[]; readonly atMs: number };
+  /** Its last report in its last session. */
+  readonly storage?: StorageReport | undefined;
   readonly since: number;
 }
 
@@ -336,6 +339,11 @@ export class Hub {
     return this.#certificateExpiries.get(host);
   }
 
+  /** The expiry of the certificate that the host last reported to have on its disk. */
+  storedCertificateExpiryOf(host: string): number | undefined {
+    return this.#statuses.get(host)?.storage?.certificateNotAfterMs;
+  }
+
   close(): void {
     this.gossip.stop();
     this.#pushes.stop();
@@ -372,6 +380,7 @@ export class Hub {
       agentVersion: session.agentVersion || (before?.agentVersion ?? ""),
       ...(acked === undefined ? {} : { acked }),
       ...(nack === undefined ? {} : { nack }),
+      storage: session.storage,
       since:
         before !== undefined && before.isConnected === isConnected
           ? before.since

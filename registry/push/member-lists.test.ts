@@ -1,4 +1,5 @@
 // Tests both ends of member list deltas: the server's feeds, and the agent's parser and list.
+
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -8,6 +9,8 @@ import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { PoolList } from "../../agent/control/gossip/member-list.ts";
 import { parseServerMessage } from "../../agent/control/session/server-messages.ts";
+import type { StateFiles } from "../../agent/io/state-files.ts";
+import { stateFilesIn } from "../../test/support/base/state-files.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { GossipPool, type MemberFeed } from "./gossip-pool.ts";
 import { type ListedHost, POOLED_HOSTS_MAX } from "./member-lists.ts";
@@ -38,8 +41,9 @@ class Agent {
   readonly texts: string[] = [];
   #feed: MemberFeed | undefined;
 
-  constructor(config: { stateDir?: string } = {}) {
-    this.list = new PoolList(config, {
+  constructor(files?: StateFiles) {
+    this.list = new PoolList({
+      files,
       timers: new VirtualClock(),
       log: SILENT_LOG,
       onChange() {},
@@ -116,10 +120,12 @@ test("after any joins, moves, removals and returns, deltas give the same list as
 test("a current agent gets nothing after its own restart and the server's, and no member from another server", async () => {
   const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-members-"));
   const first = serverWith(hostsUpTo(49));
-  const agent = new Agent({ stateDir }).connect(first);
+  const files = stateFilesIn(stateDir);
+  const agent = new Agent(files).connect(first);
   first.pool.setHosts(hostsUpTo(50));
-  await agent.list.flush();
-  const again = new Agent({ stateDir });
+  agent.list.flush();
+  await files.flush();
+  const again = new Agent(files);
   await again.list.load();
   expect(again.connect(serverWith(hostsUpTo(50).reverse())).texts).toEqual([]);
   expect(again.entries).toEqual(agent.entries);
@@ -127,7 +133,7 @@ test("a current agent gets nothing after its own restart and the server's, and n
   expect(JSON.parse(text)).toMatchObject({ put: [], remove: [] });
   expect(again.list.pool?.roster.get(SERVER_MEMBER)?.address).toBe("10.9.9.2");
   expect(again.connect(serverWith(hostsUpTo(7))).entries).toHaveLength(8);
-  await again.list.flush();
+  await files.pause();
   rmSync(stateDir, { recursive: true });
 });
 

@@ -1,13 +1,17 @@
 // Tests hosts that return after their certificates have expired, against a real config server.
+
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { X509Certificate } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
 import type { CertificateResponse } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
+import { eventually } from "../../test/support/hosts/hosts.ts";
 import {
   apiRequest,
   type Credentials,
@@ -194,6 +198,32 @@ test("an old clone cannot renew while its original is connected, or has just dis
   host.socket.terminate(); // The original may be rebooting, and its certificate is still valid.
   expect(await renew(expired, VM1)).toMatchObject(refused);
   expect(await renew(await certificateOf(VM1, 2.5), VM1)).toMatchObject(refused);
+});
+
+test("a host that could not store its renewals returns with the certificate on its disk, and with no older one", async () => {
+  await withMembers("vm1");
+  await serve();
+  aheadMs = HOSTS_FIRST_MS;
+  const stored = await certificateOf(VM1, 12); // The disk was full for longer than the grace period.
+  const host = new TestAgent(registry, await certificateOf(VM1, 0.1));
+  await host.opened();
+  host.hello("vm1");
+  await host.manifest();
+  const certificateNotAfterMs = Date.parse(new X509Certificate(stored.cert).validTo);
+  const storage = { problem: "the disk is full", certificateNotAfterMs };
+  host.socket.send(JSON.stringify({ type: "storage", storage }));
+  const vm1 = async () =>
+    (await apiRequest<MeshStatus>(registry, "GET", "/v1/status", undefined, { operator })).body
+      .hosts[0];
+  await eventually("the server has the report", async () => (await vm1())?.storageProblem);
+  expect(await renew(stored, VM1)).toMatchObject({
+    status: 401,
+    said: expect.stringContaining("another machine is connected"),
+  });
+  host.socket.terminate();
+  await eventually("the session ends", async () => (await vm1())?.isConnected === false);
+  expect(await renew(await certificateOf(VM1, 12.5), VM1)).toMatchObject({ status: 401 });
+  expect(await renew(stored, VM1)).toMatchObject({ status: 200 });
 });
 
 test("a host with an expired certificate can query whether it has to join again", async () => {

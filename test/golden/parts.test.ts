@@ -1,5 +1,6 @@
 // Compares an agent that packs services and compiles incrementally with one that compiles
 // everything (ADR 84). Also tests snapshot persistence and the compiler thread.
+
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -22,6 +23,7 @@ import { TextPacker, unpack } from "../../agent/policy/text-packer.ts";
 import { namesOf } from "../../agent/proxy/dns/server.ts";
 import { endpointPairsOf } from "../../agent/redirect/redirect-input.ts";
 import { fullTierTest } from "../support/base/full-tier.ts";
+import { stateFilesIn } from "../support/base/state-files.ts";
 import { ADDRESSES, ChangingMesh, HOST, NAMES, PORTS } from "./changing-mesh.ts";
 import { DENY_ALL, REFERRING, unitOf } from "./referring-units.ts";
 
@@ -36,7 +38,7 @@ const NO_DISK: SnapshotStore = {
   loadSources: async () => undefined,
 };
 const diskAt = (stateDir: string, build = "now") =>
-  new DiskSnapshotStore({ stateDir, build }, { log: SILENT_LOG });
+  new DiskSnapshotStore({ build }, { files: stateFilesIn(stateDir), log: SILENT_LOG });
 
 class Host {
   readonly plane: ConfigApplier;

@@ -1,8 +1,10 @@
 // Tests workloads whose user or slice does not exist yet, on a real kernel. All other workloads are
 // redirected normally. Once the next poll finds the user or slice, its first connection has the
 // right identity.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, rmdirSync, writeFileSync } from "node:fs";
+import { dirname } from "node:path";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { cgroupRoot, readSlice } from "../../agent/os/host/slice.ts";
 import type { LocalWorkload, ProcessSelector } from "../../agent/policy/local-workload.ts";
@@ -10,6 +12,7 @@ import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
 import { withRedirectLock } from "../../agent/redirect/lock.ts";
 import { RedirectReconciler } from "../../agent/redirect/reconciler.ts";
+import { stateFilesIn } from "../support/base/state-files.ts";
 import { VirtualClock } from "../support/base/virtual-clock.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab } from "./support/lab.ts";
 import { APP_PORT, REVIEWS_UID, UNMANAGED_UID, VIP4 } from "./support/redirect-plan.ts";
@@ -81,6 +84,7 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
       },
       {
         runner: lab.runner,
+        files: stateFilesIn(dirname(lab.guard.path)),
         owners: {
           uidOf: (user) => users.get(user),
           sliceOf: (name) => readSlice(name),

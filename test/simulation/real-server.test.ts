@@ -1,5 +1,6 @@
 // Tests the agent's control side against the real config server, over real sockets on loopback:
 // joining, the session and certificates.
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { request } from "node:https";
@@ -8,6 +9,7 @@ import { createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createServer as createTlsServer } from "node:tls";
+import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
 import { hostIdentity, serverIdentity, spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
 import { parseJoinToken, writeJoinToken } from "../../agent/api/session/join-token.ts";
 import type { JoinToken } from "../../agent/api/session/session.ts";
@@ -16,10 +18,11 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { SharedSlots } from "../../agent/base/slots.ts";
 import { serverTls } from "../../agent/control/client/server-tls.ts";
 import { type Control, startControl } from "../../agent/control/control.ts";
-import { DiskIdentityFiles } from "../../agent/control/identity/identity-files.ts";
+import { DiskIdentityFiles, writeIdentity } from "../../agent/control/identity/identity-files.ts";
 import { joinHost } from "../../agent/control/identity/join.ts";
 import { WebSocketTransport } from "../../agent/control/session/websocket-transport.ts";
 import { readHostState } from "../../agent/control/state/host-state.ts";
+import type { StateFiles } from "../../agent/io/state-files.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import {
   createCsr,
@@ -29,7 +32,12 @@ import {
   readCsr,
 } from "../../agent/pki/x509.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
+import { processTerminal } from "../../cli/base/terminal.ts";
+import { waitForAgents } from "../../cli/client/wait-for-agents.ts";
 import { type Registry, startRegistry } from "../../registry/registry.ts";
+import { blockDirectory, stateFilesIn } from "../support/base/state-files.ts";
+import { eventually } from "../support/hosts/hosts.ts";
+import { apiRequest } from "../support/server/config-server-client.ts";
 
 const TRUST_DOMAIN = "mesh.test";
 const clock = systemClock();
@@ -115,13 +123,17 @@ class TestAgent {
   readonly #changed = new Set<() => void>();
   #control: Control | undefined;
 
-  static async start(stateDir: string): Promise<TestAgent> {
+  static async start(
+    stateDir: string,
+    files: StateFiles = stateFilesIn(stateDir),
+  ): Promise<TestAgent> {
     const agent = new TestAgent();
     agent.#control = await startControl(
-      { stateDir, agentVersion: "test", slotFirst: 64, slotCapacity: 4_096 },
+      { agentVersion: "test", slotFirst: 64, slotCapacity: 4_096 },
       {
         clock,
         timers,
+        files,
         random: new SeededRandom(1),
         log: SILENT_LOG,
         hostAddresses: () => ["10.0.0.7"],
@@ -199,12 +211,48 @@ test("an agent applies a new config, gets its workload's certificate, and restar
   await again.control.stop();
 });
 
+test("an agent that cannot write uses new versions and certificates, and passes them to its successor", async () => {
+  const stateDir = await joined("vm-k", ["default/reviews"]);
+  const files = stateFilesIn(stateDir);
+  const agent = await TestAgent.start(stateDir, files);
+  await agent.until(({ snapshots }) => snapshots.length > 0);
+  const client = {
+    status: async () =>
+      (await apiRequest<MeshStatus>(registry, "GET", "/v1/status", undefined, { operator })).body,
+  };
+  const wait = async () =>
+    waitForAgents(client, (await client.status()).version, 60_000, processTerminal());
+  await wait();
+  const unblock = ["snapshot", "identities"].map((name) => blockDirectory(join(stateDir, name)));
+  await post("/v1/apply", { documents: [workload("reviews", "vm-k")] });
+  await agent.until(({ held }) => held.includes(reviews));
+  await expect(wait()).rejects.toThrow(/is enforced, but not stored.*\n {2}vm-k: cannot store/);
+  await agent.control.stop();
+  await files.pause();
+  for (const undo of unblock) undo();
+
+  const inherited = stateFilesIn(stateDir, undefined, files.unstored);
+  const successor = await TestAgent.start(stateDir, inherited);
+  expect(successor.snapshots[0]).toEqual(agent.snapshots.at(-1) as Snapshot);
+  expect(successor.held).toContain(reviews);
+  expect(successor.control.applier.unstoredFrom).toBe(0);
+  await inherited.flush();
+  await eventually("the successor connects", async () =>
+    (await client.status()).hosts.some((one) => one.name === "vm-k" && one.isConnected),
+  );
+  await wait();
+  await successor.control.stop();
+  const restarted = await TestAgent.start(stateDir);
+  expect([restarted.snapshots[0]?.workloads.length, restarted.held.length]).toEqual([1, 2]);
+  await restarted.control.stop();
+});
+
 test("a host that rejoins keeps its name and discards its old workload keys", async () => {
   const stateDir = await joined("vm-j", ["default/reviews"]);
   const file = join(stateDir, "identities/ironmesh-system@host.vm-j.json");
   const held = JSON.parse(readFileSync(file, "utf8"));
-  const stale = new DiskIdentityFiles({ stateDir }, deps);
-  await stale.write({ ...held, identity: reviews });
+  const stale = new DiskIdentityFiles({ ...deps, files: stateFilesIn(stateDir) });
+  await writeIdentity(stateDir, { ...held, identity: reviews });
   await joined("vm-j", []);
   expect((await stale.load()).map(({ identity }) => identity)).toEqual([held.identity]);
   expect(JSON.parse(readFileSync(file, "utf8")).keyPem).not.toBe(held.keyPem);

@@ -313,6 +313,10 @@ export interface HostStatus {
   readonly ackedVersion: number | undefined;
   /** Why the agent rejected the latest version it was sent. */
   readonly nack?: { readonly version: number; readonly reasons: readonly string[] };
+  /** Versions from this number on are enforced, but may be missing on the host's disk. */
+  readonly unstoredFrom?: number | undefined;
+  /** Why the agent cannot write its state. Absent: no write is failing. */
+  readonly storageProblem?: string | undefined;
   readonly certificateExpiresAtMs: number | undefined;
   /**
    * Resources that the host runs in a stricter, fail-closed form, because its agent cannot enforce

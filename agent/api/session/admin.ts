@@ -94,7 +94,8 @@ export interface AgentWarning {
     | "host_is_clone"
     | "jwks_fetch_failed"
     | "metric_series_overflow"
-    | "metrics_certificate_failed";
+    | "metrics_certificate_failed"
+    | "state_write_failed";
   readonly message: string;
   /** The action that the operator should take. */
   readonly hint: string;

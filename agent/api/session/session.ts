@@ -198,6 +198,20 @@ export interface Manifest {
   readonly issuedAtMs: number;
 }
 
+/** The part of an agent's state that would survive a restart (ADR 95). */
+export interface StorageReport {
+  /**
+   * Versions from this number on may be missing on the disk. It is 0 while a failed write is being
+   * retried. Absent: the running version is stored.
+   */
+  readonly unstoredFrom?: number | undefined;
+  /** Why a state file cannot be written. Absent: no write is failing. */
+  readonly problem?: string | undefined;
+  /** Expiry of the host's own certificate on the disk, in Unix milliseconds. */
+  readonly certificateNotAfterMs?: number | undefined;
+}
+export const STORAGE_PROBLEM_CHARS_MAX = 400;
+
 export type AgentMessage =
   | {
       readonly type: "hello";
@@ -220,8 +234,17 @@ export type AgentMessage =
       readonly chunks: readonly string[];
       /** The gossip member list that the agent already has. Absent: none. */
       readonly members?: PoolTags | undefined;
+      readonly storage?: StorageReport | undefined;
     }
-  | { readonly type: "ack"; readonly epoch: number; readonly version: number }
+  /** The version is enforced. The agent does not wait for the disk. */
+  | {
+      readonly type: "ack";
+      readonly epoch: number;
+      readonly version: number;
+      readonly storage?: StorageReport | undefined;
+    }
+  /** Sent when the report differs from the last one. */
+  | { readonly type: "storage"; readonly storage: StorageReport }
   | {
       readonly type: "nack";
       readonly epoch: number;

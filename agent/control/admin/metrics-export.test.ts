@@ -1,5 +1,7 @@
 // Tests metric scrapes and exports: overflow, Telemetry overrides, collectors and idle series.
+
 import { expect, test } from "bun:test";
+import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { compileDocuments } from "../../../test/support/mesh/document-mesh.ts";
 import {
@@ -28,6 +30,7 @@ const STATUS = {
   agentVersion: "1.2.3",
   server: { isConnected: true },
   problems: [],
+  warnings: [],
   openConnections: 0,
   workers: 1,
   threadsReplaced: 0,
@@ -39,10 +42,11 @@ function agent(cells = 8_192) {
   const sums = { count: 0, failing: 0 };
   const clock = new VirtualClock();
   const metrics = new MetricsExport(
-    { stateDir: "", metricsScrapers: [], outputCerts: undefined, connectionsMax: 1 },
+    { metricsScrapers: [], outputCerts: undefined, connectionsMax: 1 },
     {
       clock,
       timers: clock,
+      files: stateFilesIn("/nonexistent"),
       log: { ...SILENT_LOG, warn: (message) => void warnings.push(message) },
       random: new SeededRandom(1),
       encode: (...all) => Promise.resolve(metricItems(...all)),

@@ -4,6 +4,7 @@ import type { AgentStatus, AgentWarning } from "../../api/session/admin.ts";
 import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { Serial } from "../../base/serial.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import type { AgentFacts } from "../../observe/metrics/agent-metrics.ts";
 import type { IdleSeries } from "../../observe/metrics/idle-series.ts";
 import { MetricRules } from "../../observe/metrics/metric-rules.ts";
@@ -21,10 +22,7 @@ import type { ThreadKeys } from "../supervisor/thread-messages.ts";
 import type { MetricItem, MetricsPusher, MetricsPusherDeps } from "./metrics-pusher.ts";
 import type { MetricsTls } from "./metrics-tls.ts";
 
-type MetricsConfig = Pick<
-  AgentOptions,
-  "stateDir" | "metricsScrapers" | "outputCerts" | "connectionsMax"
->;
+type MetricsConfig = Pick<AgentOptions, "metricsScrapers" | "outputCerts" | "connectionsMax">;
 
 export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
   /** Encodes as OTLP. The times are wall-clock times. */
@@ -33,6 +31,7 @@ export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
     times: { startMs: number; nowMs: number },
   ): Promise<Iterator<MetricItem>>;
   readonly random: Random;
+  readonly files: StateFiles;
   control(): Control | undefined;
   series(): readonly TableView[];
   status(): AgentStatus;

@@ -1,9 +1,11 @@
 // Tests mTLS authentication of scrapers on the metrics port.
+
 import { afterAll, expect, test } from "bun:test";
 import { once } from "node:events";
 import { connect as connectPlain } from "node:net";
 import { connect } from "node:tls";
 import { freePort } from "../../../test/support/base/free-port.ts";
+import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { type TestLeaf, testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
 import { SILENT_LOG } from "../../base/log.ts";
@@ -16,9 +18,10 @@ const root = await testCa();
 const timers = new VirtualClock();
 let aheadMs = 0;
 const tls = new MetricsTls(
-  { stateDir: "", metricsScrapers: ["monitoring/prometheus"] },
+  { metricsScrapers: ["monitoring/prometheus"] },
   {
     control: () => undefined,
+    files: stateFilesIn("/nonexistent"),
     clock: { nowMs: () => timers.nowMs(), wallMs: () => Date.now() + aheadMs },
     timers,
     log: SILENT_LOG,

@@ -3,7 +3,6 @@
 // certificate, and stores it on disk.
 import { constants, X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
-import { join } from "node:path";
 import { createSecureContext, createServer, type Server, TLSSocket } from "node:tls";
 import { accountOf } from "../../api/schema/spiffe.ts";
 import { ADMIN_PATHS, type AgentWarning } from "../../api/session/admin.ts";
@@ -16,7 +15,7 @@ import type { Clock, Timers } from "../../base/clock.ts";
 import { FairSet } from "../../base/fair-set.ts";
 import type { Log } from "../../base/log.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
-import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import type { MakeListener } from "../../os/tcp/local-http.ts";
 import type { ServerClient } from "../client/server-client.ts";
 import { type OwnCertificate, uriIn } from "../client/server-tls.ts";
@@ -32,7 +31,6 @@ const HANDSHAKE_MS = 5_000;
 const HANDSHAKES_MAX = 64;
 
 interface Config {
-  readonly stateDir: string;
   /** `NAMESPACE/ACCOUNT` */
   readonly metricsScrapers: readonly string[];
 }
@@ -41,6 +39,7 @@ interface Deps {
   control():
     | { readonly client: ServerClient; readonly host: { readonly trustDomain: string } }
     | undefined;
+  readonly files: StateFiles;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
@@ -73,7 +72,7 @@ export class MetricsTls {
   /** Reads the stored certificate. A damaged file counts as none. */
   async load(): Promise<void> {
     try {
-      const text = await readIfExists(join(this.#config.stateDir, FILE), FILE_BYTES_MAX);
+      const text = await this.#deps.files.read(FILE, FILE_BYTES_MAX);
       if (text === undefined) return;
       const stored = JSON.parse(text) as MetricsCertificate;
       createSecureContext(this.#options(stored));
@@ -120,7 +119,7 @@ export class MetricsTls {
       throw new Error(`the certificate lacks the name ${METRICS_SERVER_NAME}`);
     this.#certificate = { certificates, keyPem, hostLeaf };
     this.#server?.setSecureContext(this.#options());
-    await writeDurably(join(this.#config.stateDir, FILE), JSON.stringify(this.#certificate));
+    void this.#deps.files.store(FILE, JSON.stringify(this.#certificate));
   }
 
   /** Until the port has its own certificate, the host's certificate serves health checks. */

@@ -65,6 +65,8 @@ export interface ConfigApplierDeps {
   clearSlots(slots: readonly number[]): void;
   /** Resolves when the snapshot is served. The ack to the server follows. */
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
+  /** Called after each attempt to write a version. */
+  onWritten?(): void;
   /** If absent, versions with a pending step of `meshctl adopt` are rejected. */
   readonly steps?: StepGate | undefined;
   readonly log: Log;
@@ -112,6 +114,11 @@ export class ConfigApplier {
 
   get snapshot(): Snapshot | undefined {
     return this.#snapshot;
+  }
+
+  /** See StorageReport.unstoredFrom. */
+  get unstoredFrom(): number | undefined {
+    return this.#writer.unstoredFrom;
   }
 
   /** The running version's sources, for old processes. Each version has a new object. */

@@ -1,8 +1,10 @@
 // Tests storing snapshots and their sources on disk, including damaged files.
+
 import { afterAll, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import type { LogFields } from "../../base/log.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { writeDurably } from "../../io/atomic-file.ts";
@@ -35,8 +37,11 @@ let logged: (LogFields | undefined)[];
 let store: DiskSnapshotStore;
 const open = (build = "1.0.0+a") =>
   new DiskSnapshotStore(
-    { stateDir, build },
-    { log: { ...SILENT_LOG, error: (_message, fields) => logged.push(fields) } },
+    { build },
+    {
+      files: stateFilesIn(stateDir),
+      log: { ...SILENT_LOG, error: (_message, fields) => logged.push(fields) },
+    },
   );
 beforeEach(() => {
   stateDir = mkdtempSync(join(root, "state-"));

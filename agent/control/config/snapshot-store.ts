@@ -9,18 +9,13 @@
 // JSON file has its format and the SHA-256 of the rest, so a torn or altered file is logged and
 // ignored. Sources are written first; after a crash between the two writes, they are compiled
 // again.
-import { existsSync, statSync } from "node:fs";
+import { statSync } from "node:fs";
 import { join } from "node:path";
 import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
-import {
-  appendDurably,
-  readIfExists,
-  removeDrafts,
-  removeDurably,
-  writeDurably,
-} from "../../io/atomic-file.ts";
+import { appendDurably, removeDrafts } from "../../io/atomic-file.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { type PackedTable, sharedCopy } from "../../policy/packed-table.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
@@ -61,6 +56,9 @@ export interface StoredChange {
 }
 
 export interface SnapshotStore {
+  /** True from a failed save() until a retry succeeds. */
+  readonly hasFailed?: boolean;
+  /** Resolves after the first attempt. The store retries a failed write by itself. */
   save(sources: Sources, compiled: CompiledSources): Promise<void>;
   /**
    * If absent, every version is saved in full. After an error, the next write must be a save().
@@ -86,7 +84,7 @@ export const STORED_BYTES_MAX = 512 * 1_048_576;
 export const hashOfManifest = (manifest: SignedManifest): string => sha256Hex(manifest.payload);
 
 export class DiskSnapshotStore implements SnapshotStore {
-  readonly #directory: string;
+  readonly #files: StateFiles;
   readonly #build: string;
   readonly #isReadOnly: boolean;
   readonly #log: Log;
@@ -98,29 +96,35 @@ export class DiskSnapshotStore implements SnapshotStore {
 
   /** For `build`, see AGENT_BUILD. Processes other than the agent must set `isReadOnly`. */
   constructor(
-    config: { stateDir: string; build: string; isReadOnly?: boolean },
-    deps: { log: Log },
+    config: { build: string; isReadOnly?: boolean },
+    deps: { files: StateFiles; log: Log },
   ) {
-    this.#directory = join(config.stateDir, "snapshot");
+    this.#files = deps.files;
     this.#build = config.build;
     this.#isReadOnly = config.isReadOnly ?? false;
     this.#log = deps.log;
+  }
+
+  get hasFailed(): boolean {
+    return this.#files.failed.includes(DIRECTORY);
   }
 
   async save(sources: Sources, compiled: CompiledSources): Promise<void> {
     if (this.#isReadOnly) return;
     // Yield, so that the pending ack is sent first.
     await new Promise((resolve) => setImmediate(resolve));
-    await writeDurably(this.#path(SOURCES), seal(SOURCES, this.#build, sources));
     const stored = withBuffers(compiled, (bytes) => Buffer.from(bytes).toString("base64"));
-    await writeDurably(this.#path(COMPILED), seal(COMPILED, this.#build, stored));
-    if (this.#hasChanges) await removeDurably(this.#path(CHANGES));
-    this.#knownState = this.#fileState;
+    const isStored = await this.#files.storeGroup(DIRECTORY, [
+      { path: pathOf(SOURCES), text: seal(SOURCES, this.#build, sources) },
+      { path: pathOf(COMPILED), text: seal(COMPILED, this.#build, stored) },
+      { path: pathOf(CHANGES) },
+    ]);
+    this.#knownState = isStored ? this.#fileState : undefined;
   }
 
   async append(change: StoredChange): Promise<boolean> {
     if (this.#isReadOnly) return true;
-    if (this.#fileState !== this.#knownState) return false;
+    if (this.#files.isPending(DIRECTORY) || this.#fileState !== this.#knownState) return false;
     const body = JSON.stringify(change);
     await appendDurably(this.#path(CHANGES), `${sha256Hex(body)} ${body}\n`);
     this.#knownState = this.#fileState;
@@ -137,7 +141,7 @@ export class DiskSnapshotStore implements SnapshotStore {
   }
 
   get #hasChanges(): boolean {
-    return existsSync(this.#path(CHANGES));
+    return this.#files.has(pathOf(CHANGES));
   }
 
   async loadCompiled(): Promise<CompiledSources | undefined> {
@@ -148,7 +152,9 @@ export class DiskSnapshotStore implements SnapshotStore {
   }
 
   async loadSources(): Promise<Sources | undefined> {
-    if (!this.#isReadOnly) await removeDrafts(this.#directory);
+    // A read-only file system must not prevent the start.
+    if (!this.#isReadOnly)
+      await removeDrafts(join(this.#files.directory, DIRECTORY)).catch(() => undefined);
     const saved = (await this.#load(SOURCES)) as Sources | undefined;
     if (saved !== undefined && !this.#hasChanges) this.#knownState = this.#fileState;
     return saved && this.#hasChanges ? withChanges(saved, await this.#loadChanges()) : saved;
@@ -159,7 +165,8 @@ export class DiskSnapshotStore implements SnapshotStore {
     const path = this.#path(CHANGES);
     const changes: StoredChange[] = [];
     try {
-      for (const line of (await readIfExists(path, STORED_BYTES_MAX))?.split("\n") ?? []) {
+      const text = await this.#files.read(pathOf(CHANGES), STORED_BYTES_MAX);
+      for (const line of text?.split("\n") ?? []) {
         const body = line.slice(line.indexOf(" ") + 1);
         if (line.startsWith(`${sha256Hex(body)} `)) changes.push(JSON.parse(body) as StoredChange);
         else if (line !== "") throw new Error("a line does not match its hash");
@@ -192,7 +199,7 @@ export class DiskSnapshotStore implements SnapshotStore {
   async #load(file: StoredFile, ofAnyVersion = file !== COMPILED): Promise<unknown> {
     const path = this.#path(file);
     try {
-      const text = await readIfExists(path, STORED_BYTES_MAX);
+      const text = await this.#files.read(pathOf(file), STORED_BYTES_MAX);
       if (text === undefined) return undefined;
       const opened = await unseal(file, text);
       if (opened === undefined) {
@@ -209,15 +216,19 @@ export class DiskSnapshotStore implements SnapshotStore {
   }
 
   #path(file: StoredFile | typeof CHANGES): string {
-    return join(this.#directory, file === CHANGES ? file : `${file}.json`);
+    return join(this.#files.directory, pathOf(file));
   }
 }
 
+const DIRECTORY = "snapshot";
 const SOURCES = "sources";
 const COMPILED = "compiled";
 const CHANGES = "changes.log";
 type StoredFile = typeof SOURCES | typeof COMPILED;
 const FORMAT = "ironmesh/1";
+
+const pathOf = (file: StoredFile | typeof CHANGES): string =>
+  `${DIRECTORY}/${file === CHANGES ? file : `${file}.json`}`;
 
 /** Ignores changes with a different base. A crash left them behind after a newer save. */
 function withChanges(saved: Sources, all: readonly StoredChange[]): Sources {

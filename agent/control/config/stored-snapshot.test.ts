@@ -1,8 +1,10 @@
 // Tests reading the stored snapshot from outside the agent.
+
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import type { ConfigUnit, Manifest, UnitBody } from "../../api/session/session.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { writeHostState } from "../state/host-state.ts";
@@ -40,7 +42,7 @@ async function serve(build: string): Promise<void> {
   const applier = new ConfigApplier(
     { host: "vm-1", slotFirst: 0, slotCapacity: 1_000 },
     {
-      store: new DiskSnapshotStore({ stateDir, build }, { log: SILENT_LOG }),
+      store: new DiskSnapshotStore({ build }, { files: stateFilesIn(stateDir), log: SILENT_LOG }),
       compile: loadCompiler,
       hostAddresses: () => [],
       clearSlots() {},
@@ -69,7 +71,10 @@ test("after an upgrade and a reboot, the redirect can still read the last good v
     readdirSync(directory).map((name) => `${name} ${readFileSync(join(directory, name), "utf8")}`);
   const before = files();
   const read = (build: string) =>
-    readStoredSnapshot({ stateDir, build, addresses: [] }, { log: SILENT_LOG });
+    readStoredSnapshot(
+      { build, addresses: [] },
+      { files: stateFilesIn(stateDir), log: SILENT_LOG },
+    );
   const [same, later] = [await read("0.1.0+old"), await read("0.1.0+new")];
   expect(same?.workloads.map(({ ports }) => ports.map(({ appPort }) => appPort))).toEqual([[8080]]);
   expect(later?.workloads).toEqual(same?.workloads ?? []);

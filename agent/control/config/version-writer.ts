@@ -30,8 +30,17 @@ interface OnDisk {
   readonly chars: number;
 }
 
+export interface VersionWriterDeps {
+  readonly store: SnapshotStore;
+  readonly log: Log;
+  /** Called after each attempt to write a version. */
+  onWritten?(): void;
+}
+
 export class VersionWriter {
-  readonly #deps: { readonly store: SnapshotStore; readonly log: Log };
+  readonly #deps: VersionWriterDeps;
+  /** The lowest version number for which no attempt has ended yet. */
+  #unwrittenFrom: number | undefined;
   /** Undefined if unknown, or after a failed write. */
   #onDisk: OnDisk | undefined;
   #writing: Promise<void> | undefined;
@@ -39,8 +48,13 @@ export class VersionWriter {
   /** Callers of written(). */
   readonly #waiting: (() => void)[] = [];
 
-  constructor(deps: { readonly store: SnapshotStore; readonly log: Log }) {
+  constructor(deps: VersionWriterDeps) {
     this.#deps = deps;
+  }
+
+  /** See StorageReport.unstoredFrom. */
+  get unstoredFrom(): number | undefined {
+    return this.#deps.store.hasFailed === true ? 0 : this.#unwrittenFrom;
   }
 
   /** Records that the full files contain this version. */
@@ -50,6 +64,7 @@ export class VersionWriter {
 
   write(version: RunningVersion, isWhole = false): void {
     this.#next = { version, isWhole };
+    this.#unwrittenFrom = Math.min(this.#unwrittenFrom ?? Infinity, version.snapshot.version);
     this.#writing ??= this.#writeAll();
   }
 
@@ -77,8 +92,10 @@ export class VersionWriter {
       this.#next = this.#onDisk = undefined;
       const waiting = this.#waiting.splice(0);
       try {
-        const appended = before && (await this.#append(version, before));
+        // The store retries only full saves.
+        const appended = before && (await this.#append(version, before).catch(() => undefined));
         this.#onDisk = appended ?? (await this.#save(version));
+        this.#unwrittenFrom = this.#lowestAfter(version);
       } catch (cause) {
         const reason = messageOf(cause);
         this.#deps.log.error(
@@ -86,10 +103,16 @@ export class VersionWriter {
           { reason },
         );
       }
+      this.#deps.onWritten?.();
       for (const done of waiting) done();
     }
     this.#writing = undefined;
     for (const done of this.#waiting.splice(0)) done();
+  }
+
+  /** The lowest number among the versions that the queued one stands for. */
+  #lowestAfter({ snapshot }: RunningVersion): number | undefined {
+    return this.#next && Math.min(snapshot.version + 1, this.#next.version.snapshot.version);
   }
 
   /** Resolves to undefined if the version must be saved in full. */

@@ -6,6 +6,7 @@ import { type MembersResponse, SERVER_MEMBER } from "../../api/session/gossip.ts
 import type { Clock, Random, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Slots } from "../../base/slots.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
 import type { HeartbeatEndpoint } from "../../membership/neighbours.ts";
 import type { HeartbeatPorts } from "../../os/udp/heartbeat-sockets.ts";
@@ -18,7 +19,6 @@ import { PoolList } from "./member-list.ts";
 
 export interface GossipPoolConfig {
   readonly hasIpv6: boolean;
-  readonly stateDir: string;
   /** The IPv4 address to bind. Default: all addresses. */
   readonly address?: string | undefined;
 }
@@ -28,6 +28,7 @@ export interface GossipPoolDeps {
   readonly timers: Timers;
   readonly random: Random;
   readonly log: Log;
+  readonly files: StateFiles;
   readonly slots: Slots;
   /** Passes the plan to the data thread that sends heartbeats. See DataThreads. */
   sendHeartbeats(plan: HeartbeatPlan | undefined): void;
@@ -53,7 +54,7 @@ export class GossipPool {
   constructor(config: GossipPoolConfig, deps: GossipPoolDeps) {
     this.#config = config;
     this.#deps = deps;
-    this.list = new PoolList(config, { ...deps, onChange: (pool) => this.#session?.update(pool) });
+    this.list = new PoolList({ ...deps, onChange: (pool) => this.#session?.update(pool) });
     this.#hosts = new HostHealthTable(deps);
     this.#crossNetworkHosts = new CrossNetworkHosts({
       ...deps,
@@ -149,6 +150,6 @@ export class GossipPool {
 
   async stop(): Promise<void> {
     this.#session?.stop();
-    await this.list.flush();
+    this.list.flush();
   }
 }

@@ -1,4 +1,5 @@
 // Tests gossip over real loopback sockets.
+
 import { afterEach, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -6,9 +7,11 @@ import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { freePort } from "../../../test/support/base/free-port.ts";
+import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import type { GossipPeer } from "../../api/session/gossip.ts";
 import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import { Roster } from "../../membership/roster.ts";
 import { systemClock, systemTimers } from "../../os/sys/clock.ts";
 import { GossipSession } from "./gossip-session.ts";
@@ -24,12 +27,14 @@ interface Node {
   readonly down: Set<string>;
 }
 const open: Node[] = [];
+const stores: StateFiles[] = [];
 const directories: string[] = [];
 afterEach(async () => {
   for (const { session, list } of open.splice(0)) {
     session.stop();
-    await list.flush();
+    list.flush();
   }
+  for (const files of stores.splice(0)) await files.pause();
   for (const directory of directories.splice(0)) rmSync(directory, { recursive: true });
 });
 
@@ -54,7 +59,10 @@ async function node(name: string, stateDir?: string): Promise<Node> {
 }
 
 async function listOf(session: GossipSession, stateDir?: string): Promise<PoolList> {
-  const list = new PoolList(stateDir === undefined ? {} : { stateDir }, {
+  const files = stateDir === undefined ? undefined : stateFilesIn(stateDir);
+  if (files !== undefined) stores.push(files);
+  const list = new PoolList({
+    files,
     timers: systemTimers(),
     log: SILENT_LOG,
     onChange: (pool) => session.update(pool),
@@ -158,7 +166,8 @@ test("keys and members persist across a restart in a private file, and a damaged
   const [a, b] = [await node("a", directory), await node("b")];
   introduce([a, b]);
   a.session.stop();
-  await a.list.flush();
+  a.list.flush();
+  await stores.at(-1)?.flush();
   const file = join(directory, "gossip.json");
   expect(statSync(file).mode & 0o777).toBe(0o600);
   expect(JSON.parse(readFileSync(file, "utf8"))).toEqual({ keys: [KEY], members: [b.peer] });

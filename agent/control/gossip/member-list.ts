@@ -1,7 +1,6 @@
 // The gossip pool's keys and members, which the server sends in full or as deltas (ADR 85). They
 // are persisted (mode 0600), so that a restarted agent can rejoin without a server, and needs no
 // full list from one.
-import { join } from "node:path";
 import {
   GOSSIP_MEMBERS_MAX,
   isPoolTag,
@@ -15,8 +14,7 @@ import {
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { Serial } from "../../base/serial.ts";
-import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import { Roster } from "../../membership/roster.ts";
 import { parseGossipView } from "./gossip-view.ts";
 
@@ -27,6 +25,8 @@ export interface Pool {
 }
 
 export interface PoolListDeps {
+  /** If absent, the list is kept in memory only. */
+  readonly files?: StateFiles | undefined;
   readonly timers: Timers;
   readonly log: Log;
   onChange(pool: Pool): void;
@@ -42,16 +42,12 @@ export class PoolList {
   pool: Pool | undefined;
   /** Undefined if there is no list, or the last delta did not apply. */
   tags: PoolTags | undefined;
-  readonly #path: string | undefined;
   readonly #deps: PoolListDeps;
   #loaded: Promise<void> | undefined;
   #isUnsaved = false;
-  readonly #writes = new Serial();
   #pause: Timer | undefined;
 
-  /** Without `stateDir` the list is kept in memory only. */
-  constructor({ stateDir }: { readonly stateDir?: string }, deps: PoolListDeps) {
-    this.#path = stateDir === undefined ? undefined : join(stateDir, FILE);
+  constructor(deps: PoolListDeps) {
     this.#deps = deps;
   }
 
@@ -59,7 +55,7 @@ export class PoolList {
   load(): Promise<void> {
     this.#loaded ??= this.#read().catch((cause: unknown) =>
       this.#deps.log.warn("stored gossip member list is corrupt; waiting for the server's", {
-        path: this.#path,
+        file: FILE,
         cause: String(cause),
       }),
     );
@@ -81,11 +77,15 @@ export class PoolList {
     return ok(undefined);
   }
 
-  /** Resolves when the newest list is on disk. */
-  flush(): Promise<void> {
+  /** Passes the newest list to the state files without the usual delay. */
+  flush(): void {
     this.#pause?.cancel();
     this.#pause = undefined;
-    return this.#writes.run(() => this.#write());
+    const { pool, tags } = this;
+    if (!this.#isUnsaved || pool === undefined) return;
+    this.#isUnsaved = false;
+    const members = pool.roster.entries.map(({ ringPosition: _, ...member }) => member);
+    void this.#deps.files?.store(FILE, `${JSON.stringify({ keys: pool.keys, members, tags })}\n`);
   }
 
   #reject(reason: string): Result<void, string> {
@@ -98,13 +98,13 @@ export class PoolList {
     const hasNewKeys = pool.keys.join() !== this.pool?.keys.join();
     this.pool = pool;
     this.tags = tags;
-    this.#isUnsaved = this.#path !== undefined;
+    this.#isUnsaved = this.#deps.files !== undefined;
     if (this.#isUnsaved && (hasNewKeys || this.#pause === undefined)) this.#save();
     this.#deps.onChange(pool);
   }
 
   #save(): void {
-    void this.flush();
+    this.flush();
     const pauseMs = WRITE_PAUSE_MS_PER_MEMBER * (this.pool?.roster.size ?? 0);
     this.#pause = this.#deps.timers.after(pauseMs, () => {
       this.#pause = undefined;
@@ -112,24 +112,8 @@ export class PoolList {
     });
   }
 
-  async #write(): Promise<void> {
-    const { pool, tags } = this;
-    if (!this.#isUnsaved || pool === undefined || this.#path === undefined) return;
-    this.#isUnsaved = false;
-    const members = pool.roster.entries.map(({ ringPosition: _, ...member }) => member);
-    await writeDurably(this.#path, `${JSON.stringify({ keys: pool.keys, members, tags })}\n`).catch(
-      (cause: unknown) =>
-        this.#deps.log.warn(
-          "failed to write the gossip member list; a restart would wait for the server",
-          {
-            cause: String(cause),
-          },
-        ),
-    );
-  }
-
   async #read(): Promise<void> {
-    const text = this.#path && (await readIfExists(this.#path, FILE_BYTES_MAX));
+    const text = await this.#deps.files?.read(FILE, FILE_BYTES_MAX);
     if (!text || this.pool !== undefined) return;
     const stored = JSON.parse(text) as { readonly tags?: Partial<PoolTags> };
     const view = parseGossipView(stored);

@@ -1,7 +1,9 @@
 // Wires the components that watch and configure the host: resolvers, the redirect, port conflicts,
 // containers, task networks and readiness probes.
+
 import type { Clock, Random, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import { ContainerCgroups } from "../../os/host/container-cgroups.ts";
 import { watchContainers } from "../../os/host/container-names.ts";
 import { hostAddresses } from "../../os/host/host-facts.ts";
@@ -23,6 +25,7 @@ export interface HostDeps {
   readonly timers: Timers;
   readonly random: Random;
   readonly log: Log;
+  readonly files: StateFiles;
   readonly hasIpv6: boolean;
   readonly threads: {
     setSnapshot(snapshot: Snapshot): void;
@@ -58,7 +61,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
       if (!isReplaced()) void redirect.useResolvers(names.captured);
     },
   });
-  const cgroups = new ContainerCgroups(options.stateDir);
+  const cgroups = new ContainerCgroups(deps.files);
   const namespaces = new NetworkNamespaces();
   const taskNetworks = new TaskNetworks({
     ...common,
@@ -71,6 +74,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     { hasIpv6, resolvers: resolvers.names.captured },
     {
       ...common,
+      files: deps.files,
       redirectedCalls: () => threads.redirectedCalls(),
       owners: {
         ...ownersOfHost(hostRunner(), cgroups),

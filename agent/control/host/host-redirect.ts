@@ -47,7 +47,7 @@ export class HostRedirect {
   constructor(
     options: AgentOptions,
     facts: HostRedirectFacts,
-    deps: Pick<RedirectReconcilerDeps, "timers" | "log" | "redirectedCalls" | "owners">,
+    deps: Pick<RedirectReconcilerDeps, "timers" | "log" | "files" | "redirectedCalls" | "owners">,
   ) {
     const { redirect, mode, excludeUids, excludeCidrs, excludePorts } = options;
     this.#options = options;

@@ -40,8 +40,8 @@ class World {
       {
         files: {
           load: async () => [...this.disk.values()],
-          write: async (held) => void this.disk.set(held.identity, held),
-          remove: async (identity) => void this.disk.delete(identity),
+          write: (held) => void this.disk.set(held.identity, held),
+          remove: (identity) => void this.disk.delete(identity),
         },
         client: { post: async (_path, body) => this.#post(body as CertificateRequest) },
         maker: {
@@ -104,7 +104,7 @@ beforeEach(async () => {
   await world.start();
 });
 
-test("a new workload gets a key and certificate at once, stored before they are used", async () => {
+test("a new workload gets a key and certificate at once, and both are stored", async () => {
   await world.renewer.setIdentities([A]);
   expect(world.requests).toEqual([[A]]);
   expect(world.disk.get(A)?.keyPem).toBe("key 1");

@@ -2,7 +2,7 @@
 // and the config server signs them over mTLS. Renewal starts at half the lifetime, by proof of
 // possession. One task runs at a time:
 //
-//   wanted --due--> requesting --issued, verified, on disk--> issued --half-life + jitter--> due
+//   wanted --due--> requesting --issued and verified--> issued --half-life + jitter--> due
 //                      \--rejected or unreachable--> retry with backoff; the old certificate stays
 //
 // A rejected batch is retried one identity at a time, so that one identity outside the grant does
@@ -15,7 +15,6 @@ import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { Serial } from "../../base/serial.ts";
 import type { TrustBundle } from "../../pki/trust-bundle.ts";
 import type { RequestFailure, ServerClient } from "../client/server-client.ts";
 import type { IdentityFiles, IssuedIdentity } from "./identity-files.ts";
@@ -49,7 +48,7 @@ export interface IdentityDeps {
    */
   onIdentities(identities: readonly IssuedIdentity[]): void;
   /** Called when the server has sent new roots. `trust` already contains them. */
-  onTrust(trust: TrustBundle): Promise<void> | void;
+  onTrust(trust: TrustBundle): void;
 }
 
 /** The server's batch limit. */
@@ -84,7 +83,6 @@ export class CertificateRenewer {
   readonly #own: string;
   readonly #wanted = new Map<string, Wanted>();
   #timer: Timer | undefined;
-  readonly #queue = new Serial();
   #isRequesting = false;
   #isStarted = false;
   /** Resolves the latest setIdentities(). */
@@ -156,16 +154,8 @@ export class CertificateRenewer {
     const gone = [...this.#wanted.keys()].filter((identity) => !local.has(identity));
     const lost = gone.filter((identity) => this.#wanted.get(identity)?.current !== undefined);
     for (const identity of gone) this.#wanted.delete(identity);
-    if (lost.length > 0) {
-      this.#deps.onIdentities(this.identities);
-      this.#queue
-        .run(() => this.#forget(lost))
-        .catch((cause: unknown) =>
-          this.#deps.log.error("failed to delete unused identities from disk", {
-            cause: String(cause),
-          }),
-        );
-    }
+    for (const identity of lost) this.#deps.files.remove(identity);
+    if (lost.length > 0) this.#deps.onIdentities(this.identities);
     this.#poll();
     this.#waiting?.(); // release the previous caller
     return new Promise((resolve) => {
@@ -191,13 +181,6 @@ export class CertificateRenewer {
     if (!isComplete && this.#isStarted) return;
     this.#waiting?.();
     this.#waiting = undefined;
-  }
-
-  async #forget(identities: readonly string[]): Promise<void> {
-    for (const identity of identities) {
-      // It may be wanted again by the time this runs.
-      if (!this.#wanted.has(identity)) await this.#deps.files.remove(identity);
-    }
   }
 
   #want(identity: string): void {
@@ -229,12 +212,8 @@ export class CertificateRenewer {
     const due = open.filter(([, { dueAtMs }]) => dueAtMs <= nowMs).map(([identity]) => identity);
     if (due.length > 0) {
       this.#isRequesting = true;
-      this.#queue
-        .run(() => this.#renew(due.slice(0, CSRS_PER_REQUEST_MAX)))
-        .catch((cause: unknown) => {
-          // For example a full disk. A certificate that could not be stored is requested again.
-          this.#postpone(due, messageOf(cause));
-        })
+      this.#renew(due.slice(0, CSRS_PER_REQUEST_MAX))
+        .catch((cause: unknown) => this.#postpone(due, messageOf(cause)))
         .finally(() => {
           this.#isRequesting = false;
           this.#poll();
@@ -269,7 +248,7 @@ export class CertificateRenewer {
     );
   }
 
-  /** Resolves to the number of certificates issued and stored. */
+  /** Resolves to the number of certificates issued. */
   async #request(identities: readonly string[]): Promise<Result<number, RequestFailure>> {
     const { client, maker, trust, clock, files } = this.#deps;
     const requests: { identity: string; csrPem: string; keyPem: string }[] = [];
@@ -281,7 +260,7 @@ export class CertificateRenewer {
     const response = readResponse(result.value, requests.length);
     if (response === undefined)
       return err({ is: "unreachable", reason: "the server's response is malformed" });
-    await this.#replaceRoots(response.trustBundle);
+    this.#replaceRoots(response.trustBundle);
     let count = 0;
     for (const [at, { identity, keyPem }] of requests.entries()) {
       const certificates = response.issued[at]?.certificates ?? [];
@@ -293,8 +272,8 @@ export class CertificateRenewer {
       if (!this.#wanted.has(identity)) continue; // its workload was removed meanwhile
       const { notAfterMs } = checked.value;
       const current = { identity, certificates, keyPem, issuedAtMs: clock.wallMs(), notAfterMs };
-      await files.write(current);
       this.#install(current);
+      files.write(current);
       count++;
       this.#deps.log.info("certificate issued", {
         identity,
@@ -304,7 +283,7 @@ export class CertificateRenewer {
     return ok(count);
   }
 
-  async #replaceRoots(roots: readonly string[]): Promise<void> {
+  #replaceRoots(roots: readonly string[]): void {
     const { trust, log } = this.#deps;
     const replaced = trust.replace(roots);
     if (!replaced.ok)
@@ -313,7 +292,7 @@ export class CertificateRenewer {
       });
     else if (replaced.value) {
       log.info("trust bundle replaced", { hash: trust.hash, roots: trust.roots.length });
-      await this.#deps.onTrust(trust);
+      this.#deps.onTrust(trust);
     }
   }
 

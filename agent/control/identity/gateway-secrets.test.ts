@@ -1,17 +1,22 @@
 // Tests storing gateway secrets and ACME challenges that the server sends.
+
 import { afterAll, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { blockDirectory, stateFilesIn } from "../../../test/support/base/state-files.ts";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import { readChallenge } from "../../os/tls/challenge-files.ts";
+import { readCredentialFile, useUnstoredFiles } from "../../os/tls/credential-files.ts";
 import { parseServerMessage } from "../session/server-messages.ts";
 import {
   GatewaySecrets,
   GIVEN_CHALLENGES,
   GIVEN_CREDENTIALS,
   REMOVAL_DELAY_MS,
+  watchUnstoredSecrets,
 } from "./gateway-secrets.ts";
 
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-given-"));
@@ -19,17 +24,23 @@ const directory = join(stateDir, GIVEN_CREDENTIALS);
 afterAll(() => rmSync(stateDir, { recursive: true }));
 
 let clock: VirtualClock;
+let files: StateFiles;
 let secrets: GatewaySecrets;
 beforeEach(() => {
   rmSync(directory, { recursive: true, force: true });
   clock = new VirtualClock();
-  secrets = new GatewaySecrets(stateDir, { timers: clock, log: SILENT_LOG });
+  files = stateFilesIn(stateDir);
+  watchUnstoredSecrets(files, useUnstoredFiles);
+  secrets = new GatewaySecrets({ files, timers: clock, log: SILENT_LOG });
 });
 
 const receive = (
   credentials: Parameters<GatewaySecrets["receive"]>[0]["credentials"],
   isLast = true,
-) => secrets.receive({ type: "credentials", credentials, challenges: [], isLast });
+) =>
+  secrets
+    .receive({ type: "credentials", credentials, challenges: [], isLast })
+    .then(() => files.flush());
 const read = (path: string): string => readFileSync(join(directory, path), "utf8");
 
 test("each secret is stored in a directory with private files, and an update replaces them", async () => {
@@ -39,6 +50,17 @@ test("each secret is stored in a directory with private files, and an update rep
   await receive([{ name: "shop", pair: "two" }]);
   expect(readdirSync(join(directory, "shop"))).toEqual(["tls.pem"]);
   expect(read("shop/tls.pem")).toBe("two");
+});
+
+test("a secret that cannot be stored is used at once, and stored later", async () => {
+  const unblock = blockDirectory(directory);
+  await receive([{ name: "shop", pair: "renewed" }]);
+  expect(readCredentialFile(join(directory, "shop/tls.pem"))).toBe("renewed");
+  unblock();
+  await files.flush();
+  expect(read("shop/tls.pem")).toBe("renewed");
+  rmSync(directory, { recursive: true });
+  expect(() => readCredentialFile(join(directory, "shop/tls.pem"))).toThrow("ENOENT");
 });
 
 test("an unused secret is kept for open connections, then removed", async () => {

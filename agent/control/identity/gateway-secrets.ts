@@ -1,8 +1,6 @@
 // Stores the gateway certificates and ACME challenge responses that the config server sends. Data
-// threads read them from the state directory (agent/os/tls/tls-files.ts), even while the server is
-// unavailable.
-import { rm } from "node:fs/promises";
-import { join } from "node:path";
+// threads read them from the state directory (agent/os/tls/credential-files.ts), even while the
+// server is unavailable.
 import { isMapping } from "../../api/schema/document.ts";
 import {
   type AcmeChallenge,
@@ -16,7 +14,7 @@ import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { CHALLENGE_TOKEN } from "../../base/net/acme-challenge.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { namesIn, readIfExists, removeDurably, writeDurably } from "../../io/atomic-file.ts";
+import type { FileContent, StateFiles } from "../../io/state-files.ts";
 
 export type CredentialsMessage = Extract<ServerMessage, { type: "credentials" }>;
 
@@ -36,53 +34,30 @@ const FILE_BYTES_MAX = 4 * CREDENTIAL_PART_CHARS_MAX;
 const FILES = { pair: "tls.pem", authorities: "ca.crt" } as const;
 
 export interface GatewaySecretsDeps {
+  readonly files: StateFiles;
   readonly timers: Timers;
   readonly log: Log;
 }
 
 export class GatewaySecrets {
-  readonly #directory: string;
-  readonly #challenges: string;
   readonly #deps: GatewaySecretsDeps;
   /** Credentials accumulated until the last message of a batch. */
   #received: HostCredential[] = [];
   #removalTimer: Timer | undefined;
 
-  constructor(stateDir: string, deps: GatewaySecretsDeps) {
-    this.#directory = join(stateDir, GIVEN_CREDENTIALS);
-    this.#challenges = join(stateDir, GIVEN_CHALLENGES);
+  constructor(deps: GatewaySecretsDeps) {
     this.#deps = deps;
   }
 
-  /**
-   * Resolves when everything is on disk or the failure is logged. A failure does not block new
-   * versions.
-   */
+  /** Does not wait for the disk. The data threads get the content from watchUnstoredSecrets(). */
   async receive({ credentials, challenges, isLast }: CredentialsMessage): Promise<void> {
     this.#received.push(...credentials);
     if (this.#received.length > CREDENTIALS_MAX) throw new Error("credentials without end");
     if (!isLast) return;
     const given = this.#received;
     this.#received = [];
-    for (const one of given)
-      await this.#store(one).catch((cause: unknown) =>
-        this.#deps.log.error(
-          "cannot store a credential; its gateway continues with the previous one",
-          {
-            name: one.name,
-            cause: String(cause),
-            hint: "check that the state directory has free space and belongs to the agent's user",
-          },
-        ),
-      );
-    await this.#storeChallenges(challenges).catch((cause: unknown) =>
-      this.#deps.log.error(
-        "cannot store ACME challenge responses; certificate issuance will fail",
-        {
-          cause: String(cause),
-        },
-      ),
-    );
+    for (const one of given) await this.#store(one);
+    await this.#storeChallenges(challenges);
     const names = new Set(given.map(({ name }) => name));
     this.#removalTimer?.cancel();
     this.#removalTimer = this.#deps.timers.after(REMOVAL_DELAY_MS, () => {
@@ -103,38 +78,67 @@ export class GatewaySecrets {
     this.#removalTimer?.cancel();
   }
 
-  async #store(credential: HostCredential): Promise<void> {
-    const { name } = credential;
-    let isChanged = false;
-    for (const part of ["pair", "authorities"] as const) {
-      const path = join(this.#directory, name, FILES[part]);
-      const text = credential[part];
-      const before = await readIfExists(path, FILE_BYTES_MAX).catch(() => "");
-      if (text === before) continue;
-      isChanged = true;
-      if (text === undefined) await removeDurably(path);
-      else await writeDurably(path, text);
-    }
-    if (isChanged) this.#deps.log.info("stored a credential from the config server", { name });
+  async #store({ name, pair, authorities }: HostCredential): Promise<void> {
+    const { files, log } = this.#deps;
+    const directory = `${GIVEN_CREDENTIALS}/${name}`;
+    const wanted = [
+      { path: `${directory}/${FILES.pair}`, text: pair },
+      { path: `${directory}/${FILES.authorities}`, text: authorities },
+    ];
+    const before = await Promise.all(
+      wanted.map(({ path }) => files.read(path, FILE_BYTES_MAX).catch(() => "")),
+    );
+    if (!files.isPending(directory) && wanted.every(({ text }, i) => text === before[i])) return;
+    void files.storeGroup(directory, wanted);
+    log.info("received a credential from the config server", { name });
   }
 
   async #storeChallenges(challenges: readonly AcmeChallenge[]): Promise<void> {
-    const before = await namesIn(this.#challenges);
-    for (const { token, keyAuthorization } of challenges)
-      if (!before.includes(token))
-        await writeDurably(join(this.#challenges, token), keyAuthorization);
-    const tokens = challenges.map(({ token }) => token);
-    for (const token of before.filter((one) => !tokens.includes(one)))
-      await removeDurably(join(this.#challenges, token));
+    const { files } = this.#deps;
+    const texts = new Map(challenges.map((one) => [one.token, one.keyAuthorization]));
+    const before = await files.names(GIVEN_CHALLENGES).catch(() => []);
+    void files.storeGroup(
+      GIVEN_CHALLENGES,
+      [...new Set([...before, ...texts.keys()])].map((token) => ({
+        path: `${GIVEN_CHALLENGES}/${token}`,
+        text: texts.get(token),
+      })),
+    );
   }
 
   async #removeOthers(needed: ReadonlySet<string>): Promise<void> {
-    for (const name of await namesIn(this.#directory)) {
+    const { files, log } = this.#deps;
+    for (const name of await files.names(GIVEN_CREDENTIALS)) {
       if (needed.has(name)) continue;
-      await rm(join(this.#directory, name), { recursive: true, force: true });
-      this.#deps.log.info("removed an unused credential", { name });
+      void files.store(`${GIVEN_CREDENTIALS}/${name}`, undefined);
+      log.info("removed an unused credential", { name });
     }
   }
+}
+
+/**
+ * Calls `publish` with the credentials and challenges that are not on disk, now and after each
+ * change. The paths are absolute.
+ */
+export function watchUnstoredSecrets(
+  files: StateFiles,
+  publish: (unstored: readonly FileContent[]) => void,
+): void {
+  const isSecret = (group: string): boolean =>
+    group === GIVEN_CHALLENGES || group.startsWith(`${GIVEN_CREDENTIALS}/`);
+  let published = new Set<readonly FileContent[]>();
+  const update = (): void => {
+    const groups = files.unstored.flatMap(([name, group]) => (isSecret(name) ? [group] : []));
+    // Each message has the whole list, so progress within a batch is not published.
+    const isKnown = groups.every((group) => published.has(group));
+    if (isKnown && (groups.length > 0 || published.size === 0)) return;
+    published = new Set(groups);
+    publish(groups.flat().map(({ path, text }) => ({ path: `${files.directory}/${path}`, text })));
+  };
+  files.watch((group) => {
+    if (isSecret(group)) queueMicrotask(update);
+  });
+  update();
 }
 
 /**

@@ -4,13 +4,8 @@
 import { join } from "node:path";
 import { parseSpiffeId } from "../../api/schema/spiffe.ts";
 import type { Log } from "../../base/log.ts";
-import {
-  namesIn,
-  readIfExists,
-  removeDrafts,
-  removeDurably,
-  writeDurably,
-} from "../../io/atomic-file.ts";
+import { readIfExists, removeDrafts, writeDurably } from "../../io/atomic-file.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 
 export interface IssuedIdentity {
   readonly identity: string;
@@ -25,63 +20,78 @@ export interface IssuedIdentity {
 
 export interface IdentityFiles {
   load(): Promise<readonly IssuedIdentity[]>;
-  write(issued: IssuedIdentity): Promise<void>;
-  remove(identity: string): Promise<void>;
+  /** Does not wait for the disk. See StateFiles. */
+  write(issued: IssuedIdentity): void;
+  remove(identity: string): void;
 }
 
+const DIRECTORY = "identities";
 const FILE_BYTES_MAX = 131_072;
 
 export class DiskIdentityFiles implements IdentityFiles {
-  readonly #directory: string;
+  readonly #files: StateFiles;
   readonly #log: Log;
 
-  constructor(config: { stateDir: string }, deps: { log: Log }) {
-    this.#directory = join(config.stateDir, "identities");
+  constructor(deps: { files: StateFiles; log: Log }) {
+    this.#files = deps.files;
     this.#log = deps.log;
   }
 
   async load(): Promise<readonly IssuedIdentity[]> {
-    await removeDrafts(this.#directory);
+    // A read-only file system must not prevent the start.
+    await removeDrafts(join(this.#files.directory, DIRECTORY)).catch(() => undefined);
     const found: IssuedIdentity[] = [];
-    for (const name of await namesIn(this.#directory)) {
-      if (!name.endsWith(".json")) continue;
-      const issued = await this.#read(join(this.#directory, name));
-      if (issued !== undefined && fileOf(issued.identity) === name) found.push(issued);
+    for (const name of await this.#files.names(DIRECTORY)) {
+      const path = `${DIRECTORY}/${name}`;
+      if (!name.endsWith(".json") || !this.#files.has(path)) continue;
+      const issued = parseIdentity(await this.#files.read(path, FILE_BYTES_MAX));
+      if (issued !== undefined && identityPath(issued.identity) === path) found.push(issued);
       else
         this.#log.error("stored identity is corrupt; requesting a new certificate", { file: name });
     }
     return found;
   }
 
-  write(issued: IssuedIdentity): Promise<void> {
-    return writeDurably(
-      join(this.#directory, fileOf(issued.identity)),
-      `${JSON.stringify(issued)}\n`,
-    );
+  write(issued: IssuedIdentity): void {
+    void this.#files.store(identityPath(issued.identity), textOf(issued));
   }
 
-  remove(identity: string): Promise<void> {
-    return removeDurably(join(this.#directory, fileOf(identity)));
+  remove(identity: string): void {
+    void this.#files.store(identityPath(identity), undefined);
   }
+}
 
-  async #read(path: string): Promise<IssuedIdentity | undefined> {
-    const text = (await readIfExists(path, FILE_BYTES_MAX)) ?? "";
-    try {
-      return checked(JSON.parse(text));
-    } catch {
-      return undefined; // torn write; load() logs it
-    }
+/** For a join, which must fail if it cannot write. */
+export const writeIdentity = (stateDir: string, issued: IssuedIdentity): Promise<void> =>
+  writeDurably(join(stateDir, identityPath(issued.identity)), textOf(issued));
+
+/** The expiry of the certificate on the disk. Undefined if there is no readable one. */
+export async function readStoredExpiry(
+  stateDir: string,
+  identity: string,
+): Promise<number | undefined> {
+  const path = join(stateDir, identityPath(identity));
+  return parseIdentity(await readIfExists(path, FILE_BYTES_MAX).catch(() => undefined))?.notAfterMs;
+}
+
+const textOf = (issued: IssuedIdentity): string => `${JSON.stringify(issued)}\n`;
+
+function parseIdentity(text: string | undefined): IssuedIdentity | undefined {
+  try {
+    return checked(JSON.parse(text ?? ""));
+  } catch {
+    return undefined;
   }
 }
 
 /**
- * The name is unambiguous and safe, because neither part can contain a slash or `@` (see
- * parseSpiffeId).
+ * The path within the state directory. It is unambiguous and safe, because neither part of the name
+ * can contain a slash or `@` (see parseSpiffeId).
  */
-function fileOf(identity: string): string {
+export function identityPath(identity: string): string {
   const id = parseSpiffeId(identity);
   if (!id.ok) throw new Error(`not an identity: ${id.error}`);
-  return `${id.value.namespace}@${id.value.serviceAccount}.json`;
+  return `${DIRECTORY}/${id.value.namespace}@${id.value.serviceAccount}.json`;
 }
 
 function checked(value: unknown): IssuedIdentity | undefined {

@@ -22,7 +22,7 @@ import { serverTls, uriIn } from "../client/server-tls.ts";
 import { type HostState, readHostState, writeHostState, writeTrust } from "../state/host-state.ts";
 import { PkiCertificateMaker } from "./csr.ts";
 import { namesFor } from "./group-names.ts";
-import { DiskIdentityFiles } from "./identity-files.ts";
+import { writeIdentity } from "./identity-files.ts";
 import { attemptedName, attemptOf, forgetAttempt } from "./join-attempt.ts";
 
 export interface JoinRefusal {
@@ -228,10 +228,9 @@ async function joinBy(
   const issuedAtMs = deps.wallMs();
   const { notAfterMs } = checked.value;
   await writeTrust(stateDir, { trustDomain, roots });
-  const files = new DiskIdentityFiles({ stateDir }, deps);
   // A host that rejoins may have a different CA or grant, so its old certificates are discarded.
   await rm(join(stateDir, "identities"), { recursive: true, force: true });
-  await files.write({ identity, certificates, keyPem, issuedAtMs, notAfterMs });
+  await writeIdentity(stateDir, { identity, certificates, keyPem, issuedAtMs, notAfterMs });
   const state = { host: token.host, trustDomain, servers: token.servers, joinedAtMs: issuedAtMs };
   await writeHostState(stateDir, state); // last, because this file marks the host as joined
   await forgetAttempt(stateDir);

@@ -23,7 +23,7 @@ const RETRY_MS_MAX = 60_000;
 export interface KeyStore {
   /** The last stored keys by URL. Empty if nothing is readable. */
   read(): Promise<Readonly<Record<string, readonly PublicKey[]>>>;
-  write(keys: Readonly<Record<string, readonly PublicKey[]>>): Promise<void>;
+  write(keys: Readonly<Record<string, readonly PublicKey[]>>): void;
 }
 
 export interface JwksRefresherDeps {
@@ -124,7 +124,7 @@ export class JwksRefresher {
         log.info("fetching the keys of a token issuer works again", { url });
       source.failure = undefined;
       source.keys = found.value;
-      if (isNew) void this.#write();
+      if (isNew) this.#write();
     } else {
       if (source.failure === undefined)
         log.warn("cannot fetch the keys of a token issuer", {
@@ -139,15 +139,11 @@ export class JwksRefresher {
     source.timer = timers.after(againMs, () => void this.#refresh(source));
   }
 
-  async #write(): Promise<void> {
+  #write(): void {
     const known = [...this.#sources.values()].flatMap(({ url, keys }) =>
       keys === undefined ? [] : [[url, keys] as const],
     );
-    await this.#deps.store
-      .write(Object.fromEntries(known))
-      .catch((cause: unknown) =>
-        this.#deps.log.warn("cannot store the keys of token issuers", { cause: String(cause) }),
-      );
+    this.#deps.store.write(Object.fromEntries(known));
   }
 
   /** All current keys, for a new thread. */

@@ -22,6 +22,7 @@ import {
   originalInCloneReason,
   SESSION_PROTOCOL,
   type ServerMessage,
+  type StorageReport,
 } from "../../api/session/session.ts";
 import type { TapResult } from "../../api/session/taps.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
@@ -82,6 +83,8 @@ export interface SessionDeps {
   ownReport?: (() => Promise<HostReport>) | undefined;
   /** If undefined, this agent accepts no upgrade orders. */
   upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
+  /** If undefined, this agent reports nothing about its disk. */
+  readonly storage?: { readonly report: StorageReport } | undefined;
   /** Stores gateway secrets. */
   readonly credentials?: Pick<GatewaySecrets, "receive" | "discardPartial"> | undefined;
   /** If undefined, this agent uses only its configured servers. */
@@ -100,6 +103,8 @@ export const PING_INTERVAL_MS = 1_000;
  * detection takes at most 3 s.
  */
 export const SILENCE_MAX_MS = 2_000;
+/** Keeps acks and storage reports together below the server's limit of 100 messages a second. */
+const STORAGE_REPORT_DELAY_MS = 25;
 const NACK_REASONS_MAX = 32;
 const NACK_REASON_CHARS_MAX = 1_024;
 
@@ -124,6 +129,9 @@ interface Attempt {
   connection: Connection | undefined;
   receivedAtMs: number;
   readonly queue: Serial;
+  /** The last StorageReport sent, as JSON. */
+  storageText?: string;
+  storageTimer?: Timer | undefined;
 }
 
 export class ServerSession {
@@ -181,6 +189,25 @@ export class ServerSession {
     return true;
   }
 
+  /** Sends the storage report soon if it has changed, unless an ack carries it first. */
+  reportStorage(): void {
+    const attempt = this.#attempt;
+    if (attempt === undefined || this.#status.state !== "open") return;
+    if (JSON.stringify(this.#deps.storage?.report) === attempt.storageText) return;
+    attempt.storageTimer ??= this.#deps.timers.after(STORAGE_REPORT_DELAY_MS, () => {
+      const storage = this.#takeStorageReport(attempt);
+      if (storage !== undefined) this.#send(attempt, { type: "storage", storage });
+    });
+  }
+
+  #takeStorageReport(attempt: Attempt): StorageReport | undefined {
+    attempt.storageTimer?.cancel();
+    attempt.storageTimer = undefined;
+    const report = this.#deps.storage?.report;
+    attempt.storageText = JSON.stringify(report);
+    return report;
+  }
+
   #connect(): void {
     const { servers, connectTimeoutMs } = this.#choice;
     const [server] = servers;
@@ -228,6 +255,7 @@ export class ServerSession {
       ...applier.position,
       chunks: this.#deltas.startSession(applier.unitHashes),
       members: pool?.tags,
+      storage: this.#takeStorageReport(attempt),
     });
     this.#keepAlive(attempt);
   }
@@ -397,7 +425,8 @@ export class ServerSession {
     if (accepted.ok) {
       this.#choice.succeeded();
       this.#status = { ...this.#status, lastNack: undefined };
-      this.#send(attempt, { type: "ack", epoch, version });
+      const storage = this.#takeStorageReport(attempt);
+      this.#send(attempt, { type: "ack", epoch, version, storage });
       return;
     }
     if (isAbandoned(accepted.error)) return;

@@ -4,9 +4,8 @@
 import { join } from "node:path";
 import { isUrlList } from "../../api/session/server-list.ts";
 import { REMOVED_FILE } from "../../api/session/session.ts";
-import type { Log } from "../../base/log.ts";
-import { Serial } from "../../base/serial.ts";
 import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import { TrustBundle, type TrustRoots } from "../../pki/trust-bundle.ts";
 import { type ChoiceDeps, LEARNED_MAX, ServerChoice } from "./server-choice.ts";
 
@@ -18,11 +17,13 @@ export interface HostState {
   readonly joinedAtMs: number;
 }
 
+const TRUST_FILE = "trust.json";
+const SERVERS_FILE = "servers.json";
 const STATE_BYTES_MAX = 1_048_576;
 
 /** Resolves to undefined if this host has not joined. Throws if the file is corrupt. */
 export async function readHostState(stateDir: string): Promise<HostState | undefined> {
-  return (await readJson(join(stateDir, "host.json"))) as HostState | undefined;
+  return (await readJson(onDisk(stateDir), "host.json")) as HostState | undefined;
 }
 export async function writeHostState(stateDir: string, state: HostState): Promise<void> {
   await writeDurably(join(stateDir, "host.json"), `${JSON.stringify(state, undefined, 2)}\n`);
@@ -33,65 +34,64 @@ export async function writeHostState(stateDir: string, state: HostState): Promis
  * or from an earlier membership.
  */
 export async function openServerChoice(
-  stateDir: string,
+  files: StateFiles,
   { host, servers, joinedAtMs }: HostState,
-  { random, log }: Pick<ChoiceDeps, "random"> & { readonly log: Log },
+  { random }: Pick<ChoiceDeps, "random">,
 ): Promise<ServerChoice> {
-  const path = join(stateDir, "servers.json");
-  const stored = ((await readJson(path).catch(() => undefined)) ?? {}) as Partial<HostState>;
+  const found = await readJson(files, SERVERS_FILE).catch(() => undefined);
+  const stored = (found ?? {}) as Partial<HostState>;
   const isOurs = stored.joinedAtMs === joinedAtMs && isUrlList(stored.servers, LEARNED_MAX);
-  const writes = new Serial();
-  const onLearned = (urls: readonly string[]): void => {
-    writes
-      .run(() => writeDurably(path, `${JSON.stringify({ joinedAtMs, servers: urls })}\n`))
-      .catch((cause) => log.warn("cannot store the list of servers", { cause: String(cause) }));
-  };
+  const onLearned = (urls: readonly string[]): void =>
+    void files.store(SERVERS_FILE, `${JSON.stringify({ joinedAtMs, servers: urls })}\n`);
   const learned = (isOurs && stored.servers) || servers;
   return new ServerChoice({ host, servers, learned }, { random, onLearned });
 }
 
-/** See REMOVED_FILE. Never rejects. */
-export async function recordRemoval(stateDir: string, host: HostState, log: Log): Promise<void> {
-  await writeDurably(join(stateDir, REMOVED_FILE), `${host.joinedAtMs}\n`).catch((cause: unknown) =>
-    log.warn("cannot record that this host was removed", { cause: String(cause) }),
-  );
+/** See REMOVED_FILE. */
+export function recordRemoval(files: StateFiles, host: HostState): void {
+  void files.store(REMOVED_FILE, `${host.joinedAtMs}\n`);
 }
 
-export async function readTrust(stateDir: string): Promise<TrustRoots | undefined> {
-  return (await readJson(join(stateDir, "trust.json"))) as TrustRoots | undefined;
+const trustText = ({ trustDomain, roots }: TrustRoots): string =>
+  `${JSON.stringify({ trustDomain, roots }, undefined, 2)}\n`;
+
+/** For a join, which must fail if it cannot write. */
+export async function writeTrust(stateDir: string, trust: TrustRoots): Promise<void> {
+  await writeDurably(join(stateDir, TRUST_FILE), trustText(trust));
 }
-export async function writeTrust(
-  stateDir: string,
-  { trustDomain, roots }: TrustRoots,
-): Promise<void> {
-  await writeDurably(
-    join(stateDir, "trust.json"),
-    `${JSON.stringify({ trustDomain, roots }, undefined, 2)}\n`,
-  );
+export function storeTrust(files: StateFiles, trust: TrustRoots): void {
+  void files.store(TRUST_FILE, trustText(trust));
 }
 
 /**
  * Loads the trust bundle from the last join or renewal. Throws if there is none, because no peer
  * could be verified.
  */
-export async function openTrust(stateDir: string): Promise<TrustBundle> {
-  const stored = await readTrust(stateDir);
+export async function openTrust(files: StateFiles): Promise<TrustBundle> {
+  const stored = (await readJson(files, TRUST_FILE)) as TrustRoots | undefined;
   const trust = new TrustBundle(stored?.trustDomain ?? "");
   const replaced = trust.replace(stored?.roots ?? []);
   if (replaced.ok) return trust;
   throw new Error(
-    `${join(stateDir, "trust.json")} is missing or damaged (${replaced.error}): join again with a new token`,
+    `${join(files.directory, TRUST_FILE)} is missing or damaged (${replaced.error}): join again with a new token`,
   );
 }
 
-async function readJson(path: string): Promise<unknown> {
-  const text = await readIfExists(path, STATE_BYTES_MAX);
+type Reader = Pick<StateFiles, "directory" | "read">;
+
+const onDisk = (directory: string): Reader => ({
+  directory,
+  read: (path, bytesMax) => readIfExists(join(directory, path), bytesMax),
+});
+
+async function readJson(files: Reader, path: string): Promise<unknown> {
+  const text = await files.read(path, STATE_BYTES_MAX);
   if (text === undefined) return undefined;
   try {
     return JSON.parse(text);
   } catch {
     throw new Error(
-      `${path} is damaged: restore it, or remove the state directory and join with a new token`,
+      `${join(files.directory, path)} is damaged: restore it, or remove the state directory and join with a new token`,
     );
   }
 }

@@ -1,10 +1,11 @@
 // Tests failover between config servers, and the stored server list.
+
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
+import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import { SPREAD_MS_MAX } from "../../api/session/server-list.ts";
 import { SeededRandom } from "../../base/clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
 import { readIfExists } from "../../io/atomic-file.ts";
 import { parseServerMessage } from "../session/server-messages.ts";
 import { openServerChoice } from "./host-state.ts";
@@ -80,9 +81,9 @@ test("learned servers survive a restart, but not a new join or a damaged file", 
   const file = `${directory}/servers.json`;
   const open = (joinedAtMs: number) =>
     openServerChoice(
-      directory,
+      stateFilesIn(directory),
       { host: "vm", trustDomain: "mesh.test", servers: [A], joinedAtMs },
-      { random: new SeededRandom(1), log: SILENT_LOG },
+      { random: new SeededRandom(1) },
     );
   (await open(1)).update(THREE);
   while ((await readIfExists(file, 4_096)) === undefined) await Bun.sleep(1);

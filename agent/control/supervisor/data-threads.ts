@@ -1,8 +1,10 @@
 // Supervises the data threads from the main thread: starts them, sends them keys and snapshots,
 // collects their series and log lines, and replaces dead ones. The other side is
 // agent/thread/worker.ts.
+
 import { SLACK_MS, type Timer } from "../../base/clock.ts";
 import { releaseThreadSlots } from "../../base/slots.ts";
+import type { FileContent } from "../../io/state-files.ts";
 import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import type { Decision } from "../../observe/logs/denial-log.ts";
@@ -58,6 +60,7 @@ export class DataThreads {
   #keys: ThreadKeys | undefined;
   #snapshot: Snapshot | undefined;
   #containers: ContainerNames | undefined;
+  #unstoredFiles: readonly FileContent[] = [];
   #heartbeats: HeartbeatPlan | undefined;
   readonly #retired = new RetiredTables();
   readonly #deaths = new CrashLoopDetector();
@@ -164,6 +167,8 @@ export class DataThreads {
     handle.send({ type: "start", config: { ...config, accessLog } });
     if (this.#deps.log.isDebug) handle.send({ type: "debug", isOn: true });
     if (this.#keys !== undefined) handle.send({ type: "keys", keys: this.#keys });
+    if (this.#unstoredFiles.length > 0)
+      handle.send({ type: "unstored_files", files: this.#unstoredFiles });
     if (this.#snapshot !== undefined) thread.feed.offer(this.#snapshot);
     if (this.#containers !== undefined)
       handle.send({ type: "containers", names: this.#containers });
@@ -380,6 +385,10 @@ export class DataThreads {
   publishContainers(names: ContainerNames): void {
     this.#containers = names;
     for (const thread of this.#threads) thread.handle.send({ type: "containers", names });
+  }
+  publishUnstoredFiles(files: readonly FileContent[]): void {
+    this.#unstoredFiles = files;
+    for (const thread of this.#threads) thread.handle.send({ type: "unstored_files", files });
   }
   hostsChanged(): void {
     for (const thread of this.#threads) thread.handle.send({ type: "hosts" });

@@ -6,6 +6,7 @@ import type { Tap } from "../../api/session/taps.ts";
 import type { LogFields } from "../../base/log.ts";
 import type { DemoHostConfig } from "../../base/net/demo-address.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
+import type { FileContent } from "../../io/state-files.ts";
 import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import type { Decision } from "../../observe/logs/denial-log.ts";
@@ -184,6 +185,8 @@ export type ToThread =
   | { readonly type: "names"; readonly names: readonly ResolvedHost[] }
   /** The reply to `keys_wanted`. Also sent when an issuer's keys change. */
   | { readonly type: "issuer_keys"; readonly keys: readonly JwksUpdate[] }
+  /** Gateway secrets that are not on disk yet. */
+  | { readonly type: "unstored_files"; readonly files: readonly FileContent[] }
   | { readonly type: "containers"; readonly names: ContainerNames }
   | ConntrackEntryLost
   /** The reply is `call_known`. */

@@ -1,7 +1,9 @@
 // Coordinates both sides of an in-place upgrade. A process takes over from its predecessor, serves
 // as the host's agent, and later hands over to its successor. upgrade.ts has the handover's states.
+
 import type { AgentStatus } from "../../api/session/admin.ts";
 import type { SharedSlots } from "../../base/slots.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import { findBuilds, signalProcess } from "../../os/process/builds.ts";
 import {
   managerEnv,
@@ -33,6 +35,7 @@ export interface CoordinatorDeps extends Omit<GenerationsDeps, "build" | "isMana
   readonly slots: SharedSlots;
   readonly subsystems: Subsystems;
   readonly pool: GossipPool;
+  readonly files: StateFiles;
   adminListeners(): {
     readonly sockets: readonly NamedDescriptor[];
     open(inherited: readonly NamedDescriptor[]): void;
@@ -67,7 +70,7 @@ export class UpgradeCoordinator {
       {
         start: (...args) => this.#startSuccessor(...args),
         sockets: async () => [...deps.adminListeners().sockets, ...(await threads.sockets())],
-        pause: () => subsystems.pause(),
+        pause: () => subsystems.pause().then(() => deps.files.pause()),
         resume: () => subsystems.resume(),
         release: (pid) => subsystems.handOver(pid),
         drain: (limitMs) => this.moves.handOver(() => threads.handOver(limitMs)),
@@ -139,6 +142,7 @@ export class UpgradeCoordinator {
     const options = {
       withinMs,
       seed: this.#deps.seed,
+      unstored: this.#deps.files.unstored,
       // These were removed from our environment, and the successor needs them.
       env: managerEnv(this.#deps.manager),
       onTakesRelays: () => {

@@ -63,6 +63,11 @@ export function stateFamilies(facts: AgentFacts): Family[] {
       status.problems.length > 0,
     ),
     gauge(
+      "ironmesh_state_write_failed",
+      "1 if the agent cannot write a state file, so a restart would use older state.",
+      status.warnings.some(({ code }) => code === "state_write_failed"),
+    ),
+    gauge(
       "ironmesh_open_connections",
       "Open connections from apps and peers.",
       status.openConnections,

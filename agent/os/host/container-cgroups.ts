@@ -1,20 +1,21 @@
 // Persists the cgroups of named containers without an address of their own, as reported by `meshctl
 // containers`. Each path contains its container's id, so it stays valid while the cgroup exists.
 // The file lets the next agent and `meshctl redirect` plan the same rules.
-import { existsSync, readFileSync } from "node:fs";
-import { join } from "node:path";
+import { existsSync } from "node:fs";
 import { isCgroupPath } from "../../base/net/cgroup-path.ts";
-import { writeAtomicSync } from "../../io/atomic-file.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import { type CgroupMounts, cgroupMounts } from "./cgroup.ts";
 
+const FILE = "container-cgroups.json";
+
 export class ContainerCgroups {
-  readonly #file: string;
+  readonly #files: StateFiles;
   #mounts: CgroupMounts | undefined;
   /** By the container's name. */
   #paths: ReadonlyMap<string, string> | undefined;
 
-  constructor(stateDir: string, mounts?: CgroupMounts) {
-    this.#file = join(stateDir, "container-cgroups.json");
+  constructor(files: StateFiles, mounts?: CgroupMounts) {
+    this.#files = files;
     this.#mounts = mounts;
   }
 
@@ -33,19 +34,13 @@ export class ContainerCgroups {
     const before = textOf(this.#known);
     this.#paths = new Map([...kept, ...reported].filter(([, path]) => isCgroupPath(path)));
     const text = textOf(this.#paths);
-    if (text === before) return;
-    try {
-      writeAtomicSync(this.#file, text, { mode: "umask", fsync: "none" });
-    } catch {
-      // The disk is full. This agent has the entries in memory, and the next one queries the
-      // runtimes.
-    }
+    if (text !== before) void this.#files.store(FILE, text);
   }
 
   get #known(): ReadonlyMap<string, string> {
     try {
       this.#paths ??= new Map(
-        Object.entries(JSON.parse(readFileSync(this.#file, "utf8")) as Record<string, string>),
+        Object.entries(JSON.parse(this.#files.readSync(FILE)) as Record<string, string>),
       );
     } catch {
       this.#paths = new Map(); // no container was reported yet

@@ -4,9 +4,12 @@
 //
 //   parent --spawn, sockets--> child: loads, adopts, serves --"serving"--> parent: stops accepting, drains, exits
 //                                 \--exits, or times out--> parent kills the child and continues
+import { closeSync } from "node:fs";
 import { err, ok, type Result } from "../../base/result.ts";
+import type { FileGroup } from "../../io/state-files.ts";
 import { openLibrary } from "../sys/ffi.ts";
 import { isBun } from "../sys/runtime.ts";
+import { consumeMemoryFile, createMemoryFile } from "./memory-file.ts";
 import type { NamedDescriptor } from "./sd-notify.ts";
 
 /** Variable with the names of the passed descriptors, in fd order. */
@@ -14,6 +17,8 @@ const NAMES = "IRONMESH_HANDED_OVER";
 /** After standard input, output, error, and the channel. */
 const FIRST_FD = 4;
 const SOCKETS_MAX = 4_096;
+/** The name of the descriptor with the state that is not on disk. Absent if all is stored. */
+const UNSTORED = "unstored-state";
 const SERVING = "serving";
 /**
  * Sent before SERVING, and only to a parent that passed a mailbox, because an older parent reads a
@@ -50,6 +55,8 @@ interface SuccessorOptions {
   readonly withinMs: number;
   readonly env: Readonly<Record<string, string>>;
   readonly seed: readonly [number, number];
+  /** State that could not be written. The new process uses it instead of the older files. */
+  readonly unstored: readonly FileGroup[];
   /** The new process reads the mailbox among its sockets (agent/control/upgrade/relay-moves.ts). */
   onTakesRelays?(): void;
 }
@@ -61,7 +68,7 @@ interface SuccessorOptions {
 export function startSuccessor(
   args: readonly string[],
   sockets: readonly NamedDescriptor[],
-  { withinMs, env, seed, onTakesRelays }: SuccessorOptions,
+  { withinMs, env, seed, unstored, onTakesRelays }: SuccessorOptions,
   { executable, canaryMs }: SuccessorTarget = { executable: EXECUTABLE },
 ): Promise<Result<number, string>> {
   const canaryEnv = canaryMs === undefined ? {} : { [CANARY]: `${canaryMs}` };
@@ -73,16 +80,22 @@ export function startSuccessor(
   }
   return new Promise((resolve) => {
     const { spawn } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
+    const state =
+      unstored.length === 0
+        ? []
+        : [{ name: UNSTORED, fd: createMemoryFile(JSON.stringify(unstored)) }];
+    const handed = [...sockets, ...state];
     const child = spawn(executable, [...scriptOf(), ...args], {
-      stdio: ["ignore", 1, 2, "ipc", ...sockets.map(({ fd }) => fd)],
+      stdio: ["ignore", 1, 2, "ipc", ...handed.map(({ fd }) => fd)],
       env: {
         ...process.env,
         ...env,
         ...canaryEnv,
         [SEED]: seed.join(),
-        [NAMES]: JSON.stringify(sockets.map(({ name }) => name)),
+        [NAMES]: JSON.stringify(handed.map(({ name }) => name)),
       },
     });
+    for (const { fd } of state) closeSync(fd);
     const end = (outcome: Result<number, string>): void => {
       clearTimeout(timer);
       if (!outcome.ok) child.kill("SIGKILL");
@@ -119,6 +132,8 @@ export const ownCommand = (): readonly string[] => [EXECUTABLE, ...scriptOf()];
 
 export interface Predecessor {
   readonly sockets: readonly NamedDescriptor[];
+  /** State that the predecessor could not write. */
+  readonly unstored: readonly FileGroup[];
   /** Undefined unless this process is a canary. */
   readonly canaryMs: number | undefined;
   /** The predecessor's secret seed for hashing clients. */
@@ -141,7 +156,9 @@ function handedSockets(): readonly NamedDescriptor[] {
 /** Returns undefined if this process was not started by an agent. Call it once. */
 export function findPredecessor(): Predecessor | undefined {
   const isSuccessor = process.env[NAMES] !== undefined && process.send !== undefined;
-  const sockets = handedSockets();
+  const handed = handedSockets();
+  const sockets = handed.filter(({ name }) => name !== UNSTORED);
+  const state = handed.find(({ name }) => name === UNSTORED);
   delete process.env[NAMES]; // our own children are not successors
   const canaryMs = Number(process.env[CANARY]) || undefined;
   delete process.env[CANARY];
@@ -155,6 +172,7 @@ export function findPredecessor(): Predecessor | undefined {
   for (const { fd } of sockets) fcntl(fd, F_SETFD, FD_CLOEXEC);
   return {
     sockets,
+    unstored: state === undefined ? [] : (JSON.parse(consumeMemoryFile(state.fd)) as FileGroup[]),
     canaryMs,
     seed: [Number(low), Number(high)],
     notifyServing: (takesRelays) => {

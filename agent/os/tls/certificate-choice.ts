@@ -1,7 +1,7 @@
 // Selects the certificates that match a client's SNI. An RSA and an ECDSA certificate for the same
 // name are both selected, and the handshake chooses between them.
 import { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
+import { readCredentialFile } from "./credential-files.ts";
 import { namesIn } from "./mesh-certificate.ts";
 
 interface Known {
@@ -53,7 +53,7 @@ export class CertificateChoice<Credential> {
 /** Returns undefined if the file cannot be read. TlsFiles reports the reason. */
 function readHosts(file: string): readonly string[] | undefined {
   try {
-    const names = namesIn(new X509Certificate(readFileSync(file)));
+    const names = namesIn(new X509Certificate(readCredentialFile(file)));
     return names.flatMap((name) => (name.startsWith("DNS:") ? name.slice(4).toLowerCase() : []));
   } catch {
     return undefined;

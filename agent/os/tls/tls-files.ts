@@ -1,6 +1,5 @@
 // Builds and caches TLS contexts from certificate files on this host, for peers outside the mesh. A
 // replaced file takes effect for the next connection.
-import { readFileSync, statSync } from "node:fs";
 import tls from "node:tls";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
@@ -8,6 +7,7 @@ import type { TlsOrigination } from "../../base/net/net.ts";
 import { type Credential, caCredentialOf, type TlsSettings } from "../../base/net/tls-settings.ts";
 import type { Loop } from "../loop/loop.ts";
 import { CertificateChoice } from "./certificate-choice.ts";
+import { readCredentialFile, versionOf } from "./credential-files.ts";
 import { contextFlaw } from "./tls-runtime.ts";
 
 /** The CA bundle paths of common distributions. The first that exists is used. */
@@ -152,7 +152,7 @@ export class TlsFiles {
     const files = [...new Set(filesOf(parts))];
     const texts = new Map<string, string>();
     const textOf = (file: string): string => {
-      const text = texts.get(file) ?? readFileSync(file, "utf8");
+      const text = texts.get(file) ?? readCredentialFile(file);
       // With an empty CA list, the runtime would trust all public CAs.
       if (!text.includes("-----BEGIN ")) throw new Error(`${file} is empty, or not PEM`);
       texts.set(file, text);
@@ -198,8 +198,3 @@ const filesOf = ({ cert, key, ca, crl }: Parts): string[] =>
 /** If none exists, returns the first path, so that reading it reports the error. */
 const hostCaBundle = (): string | undefined =>
   HOST_CA_BUNDLES.find((path) => versionOf(path) !== "none") ?? HOST_CA_BUNDLES[0];
-
-function versionOf(path: string | undefined): string {
-  const found = path === undefined ? undefined : statSync(path, { throwIfNoEntry: false });
-  return found === undefined ? "none" : `${found.ino} ${found.size} ${found.mtimeMs}`;
-}

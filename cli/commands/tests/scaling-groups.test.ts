@@ -1,4 +1,5 @@
 // The commands of a scaling group against a real config server, from the token to a host that joins again after its removal.
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import {
   chmodSync,
@@ -17,6 +18,7 @@ import { SILENT_LOG } from "../../../agent/base/log.ts";
 import { joinHost } from "../../../agent/control/identity/join.ts";
 import { readHostState, recordRemoval } from "../../../agent/control/state/host-state.ts";
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
+import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import { GroupServer } from "../../../test/support/server/group-server.ts";
 import { processTerminal } from "../../base/terminal.ts";
 import type { CommandContext } from "../../client/command-context.ts";
@@ -118,7 +120,9 @@ test("a removed host joins again under its name, also after a crash half way; on
   expect([await nameOf("c"), existsSync(join(root, "c.joined"))]).toEqual([name, false]);
   await run(`host remove ${name}`);
   const state = await readHostState(join(root, "c"));
-  if (state !== undefined) await recordRemoval(join(root, "c"), state, SILENT_LOG);
+  const files = stateFilesIn(join(root, "c"));
+  if (state !== undefined) recordRemoval(files, state);
+  await files.flush();
   expect(await wait("c")).toMatchObject({
     code: 1,
     said: expect.stringContaining("an operator removed"),

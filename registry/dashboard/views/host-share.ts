@@ -1,6 +1,8 @@
 // Exchanges host status between config servers. Each server contributes the facts that only the
 // server with a host's session has (ADR 94).
+
 import * as z from "zod";
+import { STORAGE_PROBLEM_CHARS_MAX } from "../../../agent/api/session/session.ts";
 import { err, ok } from "../../../agent/base/result.ts";
 import { hostStatuses, type OperatorRoutesDeps } from "../../http/routes/operators.ts";
 import {
@@ -27,6 +29,8 @@ const sharedHost = z.strictObject({
   status: z.strictObject({
     agentVersion: z.string().max(64).optional(),
     ackedVersion: version.optional(),
+    unstoredFrom: version.optional(),
+    storageProblem: z.string().max(STORAGE_PROBLEM_CHARS_MAX).optional(),
     nack: z.strictObject({ version, reasons }).optional(),
     copies: z.array(seenAt).max(16).optional(),
     flappingAddress: seenAt.optional(),
@@ -94,10 +98,19 @@ export async function hostShareOf(
     const reported = reports.get(name);
     if (!isConnected || reported === undefined) return [];
     const { agentVersion, ackedVersion, nack, copies, flappingAddress } = status;
+    const { unstoredFrom, storageProblem } = status;
     return {
       name,
       sinceMs: since.get(name) ?? 0,
-      status: { agentVersion, ackedVersion, nack, copies, flappingAddress },
+      status: {
+        agentVersion,
+        ackedVersion,
+        unstoredFrom,
+        storageProblem,
+        nack,
+        copies,
+        flappingAddress,
+      },
       report: reported.ok ? reported.value : reported.error.slice(0, ERROR_CHARS_MAX),
     };
   });

@@ -122,6 +122,8 @@ function withShared(status: HostStatus, shared: SharedStatus | undefined): HostS
     isConnected: true,
     agentVersion,
     ackedVersion,
+    unstoredFrom: shared.unstoredFrom,
+    storageProblem: shared.storageProblem,
     ...(nack && { nack }),
     ...(copies && { copies }),
     ...(flappingAddress && { flappingAddress }),

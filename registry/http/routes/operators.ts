@@ -283,6 +283,8 @@ export function hostStatuses(
       agentVersion: status?.agentVersion || undefined,
       ackedVersion: status?.acked?.epoch === epoch ? status.acked.version : undefined,
       ...(nack === undefined ? {} : { nack: { version: nack.version, reasons: nack.reasons } }),
+      unstoredFrom: status?.storage?.unstoredFrom,
+      storageProblem: status?.storage?.problem,
       certificateExpiresAtMs: hub.certificateExpiryOf(name),
       ...closedAt(hub, name),
       ...(copies.length === 0 ? {} : { copies }),

@@ -1,0 +1,44 @@
+// Tracks which part of the agent's state is on disk, for the config server (ADR 95).
+import { STORAGE_PROBLEM_CHARS_MAX, type StorageReport } from "../../api/session/session.ts";
+import type { StateFiles } from "../../io/state-files.ts";
+import { identityPath, readStoredExpiry } from "../identity/identity-files.ts";
+
+export interface StorageReporterDeps {
+  readonly files: StateFiles;
+  /** See StorageReport.unstoredFrom. */
+  unstoredFrom(): number | undefined;
+  /** Called when the report may have changed. */
+  onChange(): void;
+}
+
+export class StorageReporter {
+  readonly #identity: string;
+  readonly #deps: StorageReporterDeps;
+  #certificateNotAfterMs: number | undefined;
+
+  /** `identity` is the host's own SPIFFE ID. */
+  constructor(identity: string, deps: StorageReporterDeps) {
+    this.#identity = identity;
+    this.#deps = deps;
+    const path = identityPath(identity);
+    deps.files.watch((group) => {
+      if (group === path && !deps.files.isPending(group)) void this.load();
+      else deps.onChange();
+    });
+  }
+
+  /** Reads the host's certificate from the disk. Never rejects. */
+  async load(): Promise<void> {
+    const { files, onChange } = this.#deps;
+    this.#certificateNotAfterMs = await readStoredExpiry(files.directory, this.#identity);
+    onChange();
+  }
+
+  get report(): StorageReport {
+    return {
+      unstoredFrom: this.#deps.unstoredFrom(),
+      problem: this.#deps.files.problem?.slice(0, STORAGE_PROBLEM_CHARS_MAX),
+      certificateNotAfterMs: this.#certificateNotAfterMs,
+    };
+  }
+}
