@@ -43,6 +43,7 @@ export async function shutDown(options: AgentOptions, deps: ShutdownDeps): Promi
   await generations.own.close();
   await threads.stop();
   await Promise.all([deps.pool.stop(), deps.logs.flush()]);
+  await deps.files.pause();
 }
 
 /** Gives load balancers time to see the failed readiness, while the ports still accept. */
