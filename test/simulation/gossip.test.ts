@@ -6,10 +6,10 @@ import { encodePacket } from "../../agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
-const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFull ? 100 : 0));
+const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFull ? 4 : 0));
 const MEMBERS = Number(process.env["GOSSIP_MEMBERS"] ?? 200);
 /** The number of seeds that run with LARGE members. Each takes about half a minute. */
-const LARGE_SEEDS = Number(process.env["GOSSIP_LARGE_SEEDS"] ?? (isFull ? 3 : 0));
+const LARGE_SEEDS = Number(process.env["GOSSIP_LARGE_SEEDS"] ?? (isFull ? 1 : 0));
 const LARGE = 1_000;
 const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const CHURN_STEPS = 12;

@@ -1,7 +1,7 @@
-// Soak test: half an hour of moderate mixed traffic through two real agents, including careless and
+// Soak test: moderate mixed traffic through two real agents, including careless and
 // hostile clients. The agents' memory and descriptors must stay flat, every response must be right,
 // and the descriptors must be released at the end. Runs in the full tier, or whenever
-// IRONMESH_SOAK_SECONDS sets a duration.
+// IRONMESH_SOAK_SECONDS sets a duration. `npm run test:large` runs it for half an hour.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { type Member, Mesh } from "../e2e/support/mesh.ts";
 import { UID } from "../e2e/support/ports.ts";
@@ -9,7 +9,7 @@ import { canRun, eventually } from "../support/hosts/hosts.ts";
 import type { SoakOutcome } from "./soak-load.ts";
 
 const secondsFromEnv = process.env["IRONMESH_SOAK_SECONDS"];
-const SECONDS = Number(secondsFromEnv ?? 1_800);
+const SECONDS = Number(secondsFromEnv ?? 240);
 const RATE = Number(process.env["IRONMESH_SOAK_RATE"] ?? 150);
 /**
  * The share of the run that is ignored as warm-up, because first-time loading, compiling and

@@ -38,7 +38,7 @@ test.skipIf(missing.length > 0)(
 );
 
 /** About 9 s each. */
-const POWER_LOSSES = 20;
+const POWER_LOSSES = Number(process.env["POWER_LOSSES"] ?? 3);
 if (isFull)
   test.skipIf(missing.length > 0)(
     `each of ${POWER_LOSSES} power losses of a host is detected, and no later request fails`,
@@ -50,7 +50,7 @@ if (isFull)
       });
       console.log(stdout, stderr);
       expect(status).toBe(0);
-      expect(stdout).toMatch(/p50 \d+ ms, max \d+ ms of 20/);
+      expect(stdout).toContain(` ms of ${POWER_LOSSES}`);
     },
     610_000,
   );

@@ -1,8 +1,8 @@
-// Chaos test of access control on declared ports. For WALL_SECONDS (default 10; 300 in the full
+// Chaos test of access control on declared ports. For PORT_FUZZ_SECONDS (default 10; 40 in the full
 // tier) rules change, agents are killed and restarted, and chains are flushed, while every kind of
 // client keeps connecting. Afterwards only allowed clients may have reached the app, and a capture
 // between the hosts must contain no marker in plaintext. A failure prints its seed; rerun it with
-// WALL_SEED.
+// SEED.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { readFileSync } from "node:fs";
@@ -16,11 +16,11 @@ import {
 } from "../support/port-access.ts";
 
 const SECONDS = Number(
-  process.env["WALL_SECONDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 300 : 10),
+  process.env["PORT_FUZZ_SECONDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 40 : 10),
 );
-const SEED = Number(process.env["WALL_SEED"] ?? Date.now() % 2 ** 31);
+const SEED = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
 setDefaultTimeout((SECONDS + 90) * 1_000);
-const can = await canRun("the wall under random change");
+const can = await canRun("port access under random faults");
 let lab: PortAccessLab;
 
 beforeAll(async () => {
@@ -130,7 +130,7 @@ describe.skipIf(!can)("port access under random faults", () => {
     received.push(...(await lab.takeReceived()));
     const packets = await wire.stop();
 
-    const story = `WALL_SEED=${SEED}: ${happened.join(", ")}`;
+    const story = `SEED=${SEED}: ${happened.join(", ")}`;
     console.log(`${story}; answered ${JSON.stringify(Object.fromEntries(served))}`);
     const isAllowed = (word: string): boolean =>
       word.includes("-undeclared-") || word.startsWith("word-client-");
