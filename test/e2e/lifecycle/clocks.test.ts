@@ -3,9 +3,9 @@
 
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
-import { writeFileSync } from "node:fs";
 import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { WrongClocks } from "../../support/hosts/wrong-clocks.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
@@ -49,18 +49,10 @@ beforeAll(async () => {
   const app = await hosts.nodeProgram(new URL("../programs/backend.ts", import.meta.url).pathname);
   hosts.spawn("a", ["node", app], { uid: UID.backend, log: "twin-a" });
   await mesh.apply(TWINS);
-  const source = new URL("../../support/hosts/wrong-clock.c", import.meta.url).pathname;
-  const library = `${hosts.directory}/wrong-clock.so`;
-  const compiled = spawnSync("cc", ["-shared", "-fPIC", "-O1", "-o", library, source, "-ldl"]);
-  if (compiled.status !== 0) throw new Error(compiled.stderr.toString());
-  const file = `${hosts.directory}/clock-b`;
-  setClock = (seconds) => {
-    const bytes = new BigInt64Array([BigInt(seconds)]);
-    writeFileSync(file, new Uint8Array(bytes.buffer), { flag: "r+" });
-  };
-  writeFileSync(file, new Uint8Array(8), { mode: 0o644 });
+  const clocks = new WrongClocks(hosts.directory);
+  setClock = (seconds) => clocks.set("b", seconds);
   await mesh.kill("b");
-  mesh.startAgent("b", { LD_PRELOAD: library, WRONG_CLOCK: file });
+  mesh.startAgent("b", clocks.envOf("b"));
   await mesh.untilServing("b");
 });
 afterAll(() => mesh?.down());

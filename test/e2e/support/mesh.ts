@@ -132,10 +132,10 @@ export class Mesh {
     this.startAgent(host);
   }
 
-  startServer(): ChildProcess {
+  startServer(env: As["env"] = {}): ChildProcess {
     const state = this.#directoryFor("server", UID.server);
     const args = ["server", "--state-dir", state, "--advertise", ADDRESS.c, ...this.#serverArgs];
-    const as = { uid: UID.server, log: "server" };
+    const as = { uid: UID.server, env, log: "server" };
     this.#server = this.hosts.spawn("c", [...this.#meshctl, ...args], as);
     return this.#server;
   }

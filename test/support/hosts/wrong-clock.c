@@ -1,6 +1,6 @@
 /* Shifts the wall clock of one process, through LD_PRELOAD. WRONG_CLOCK names a file whose first
    eight bytes are the offset in seconds. Each clock call reads it, so a test can set the clock of a
-   running program. test/e2e/lifecycle/clocks.test.ts compiles this file. */
+   running program. wrong-clocks.ts compiles this file. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
