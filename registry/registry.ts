@@ -15,7 +15,8 @@ import { postJson } from "../agent/control/client/server-client.ts";
 import { type OwnCertificate, serverTls } from "../agent/control/client/server-tls.ts";
 import { GossipSession } from "../agent/control/gossip/gossip-session.ts";
 import { PoolList } from "../agent/control/gossip/member-list.ts";
-import { removeDrafts, writeAtomicSync } from "../agent/io/atomic-file.ts";
+import { removeDrafts } from "../agent/io/atomic-file.ts";
+import { StateFiles } from "../agent/io/state-files.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
 import { openSigningKey, signText } from "../agent/pki/signature.ts";
@@ -67,7 +68,7 @@ import { storedPart } from "./sources/part-change.ts";
 import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
 import type { ConsulAccess } from "./store/open-consul.ts";
-import { openEmbeddedStore } from "./store/open-embedded.ts";
+import { CA_HASH_FILE, openEmbeddedStore } from "./store/open-embedded.ts";
 import type { Store } from "./store/store.ts";
 import { EdgeHistory } from "./traffic/edge-history.ts";
 import { MeshTraffic } from "./traffic/mesh-traffic.ts";
@@ -143,7 +144,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   const names = new ServerNames(config.advertise, deps.hostAddresses ?? hostAddresses);
   mkdirSync(config.stateDir, { recursive: true, mode: 0o700 });
   chmodSync(config.stateDir, 0o700);
-  const files = new CaFiles(config.stateDir);
+  const stateFiles = new StateFiles(config.stateDir, deps);
+  const files = new CaFiles(config.stateDir, stateFiles);
   const { certificateLifetimeMs } = config;
   const meter = new ServerMeter();
   const issuer = await Issuer.open(config.trustDomain, {
@@ -162,7 +164,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       log,
     });
     // Lets users with access to the state directory read the CA hash, to log in or to verify it.
-    writeAtomicSync(join(config.stateDir, "ca-sha256"), `${issuer.caSha256}\n`);
+    await stateFiles.store(CA_HASH_FILE, `${issuer.caSha256}\n`);
     const signer = new ServerSigner();
     const edges = new EdgeHistory({ clock, log });
     const seriesFile = join(config.stateDir, "traffic-series");
@@ -284,7 +286,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         (await postJson(new URL(READY_PATH, url), {}, serverTls(trust(), undefined))).ok,
       handOver: () => hub.handOver(),
     });
-    const localAccess = createLocalAccess(config.stateDir);
+    const localAccess = createLocalAccess(stateFiles);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
     const app = createApp({
       store,
@@ -426,7 +428,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       },
     );
     ({ port } = await listener.listen(config.listen.address, config.listen.port));
-    localAccess.open({
+    await localAccess.open({
       server: urlOf(localAddressOf(config.listen.address), port),
       caPem: issuer.trustBundle.join(""),
     });
@@ -450,7 +452,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       operatorTokenFile,
       routes: routesOf(app),
       close: async () => {
-        localAccess.close();
+        void localAccess.close();
         orders.stop();
         renewal.cancel();
         live.close();
@@ -471,9 +473,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         hub.close();
         await listener.close();
         await store.close();
+        await stateFiles.pause();
       },
     };
   } catch (cause) {
+    await stateFiles.pause();
     await store.close();
     throw cause;
   }

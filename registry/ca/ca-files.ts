@@ -1,16 +1,21 @@
 // Stores the CA's certificates and keys in STATE/ca (mode 0700). Each file has mode 0600 and is
 // written atomically.
+
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import type { StateFiles } from "../../agent/io/state-files.ts";
 import type { CaKeyPair } from "../../agent/pki/x509.ts";
 
 export type CaName = "root" | "intermediate";
 
 export class CaFiles {
   readonly #directory: string;
+  readonly #files: StateFiles | undefined;
 
-  constructor(stateDir: string) {
+  /** With `files`, a failed write of the intermediate is retried instead of thrown. */
+  constructor(stateDir: string, files?: StateFiles) {
+    this.#files = files;
     this.#directory = join(stateDir, "ca");
     mkdirSync(this.#directory, { recursive: true, mode: 0o700 });
   }
@@ -32,8 +37,11 @@ export class CaFiles {
     return { certificatePem, keyPem };
   }
 
-  write(name: CaName, ca: CaKeyPair): void {
-    writeAtomicSync(this.#path(name), ca.certificatePem + ca.keyPem);
+  /** A root must be on disk before its first use, because a lost one cannot be replaced. */
+  async write(name: CaName, ca: CaKeyPair): Promise<void> {
+    const text = ca.certificatePem + ca.keyPem;
+    if (name === "root" || this.#files === undefined) writeAtomicSync(this.#path(name), text);
+    else await this.#files.store(`ca/${name}.pem`, text);
   }
 
   readTrustDomain(): string | undefined {

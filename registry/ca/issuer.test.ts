@@ -109,3 +109,9 @@ test("the intermediate is replaced at half its lifetime, and new certificates ve
   const trust = { trustDomain: TD, roots: issuer.trustBundle };
   expect((await verifyChain(after.value.certificates, trust, nowMs)).ok).toBe(true);
 });
+
+test("a missing root is not replaced by a new one", async () => {
+  await open();
+  rmSync(join(stateDir, "ca/root.pem"));
+  await expect(open()).rejects.toThrow("ca/root.pem is missing");
+});

@@ -114,14 +114,18 @@ export class Issuer {
     if (known === undefined) files.writeTrustDomain(trustDomain);
     let root = files.read("root");
     if (root === undefined) {
+      if (files.read("intermediate") !== undefined)
+        throw new Error(
+          "ca/root.pem is missing in the state directory, and no host would trust a new root: restore it from your backup",
+        );
       root = await createRoot({ trustDomain, nowMs, lifetimeMs: ROOT_LIFETIME_MS });
-      files.write("root", root);
+      await files.write("root", root);
     }
     let intermediate = files.read("intermediate");
     if (intermediate === undefined || isPastHalfLife(intermediate, nowMs)) {
       const lifetimeMs = INTERMEDIATE_LIFETIME_MS;
       intermediate = await createIntermediate(root, { trustDomain, nowMs, lifetimeMs });
-      files.write("intermediate", intermediate);
+      await files.write("intermediate", intermediate);
     }
     return new Issuer(trustDomain, root, intermediate, deps);
   }
@@ -213,8 +217,8 @@ export class Issuer {
     const { trustDomain } = this;
     const lifetimeMs = INTERMEDIATE_LIFETIME_MS;
     const intermediate = await createIntermediate(this.#root, { trustDomain, nowMs, lifetimeMs });
-    this.#files.write("intermediate", intermediate);
     this.#intermediate = intermediate;
+    await this.#files.write("intermediate", intermediate);
   }
 
   async #sign(

@@ -1,6 +1,7 @@
 // Bootstrap access that needs no operator: the token file in the state directory, and local access
 // while the server runs. Anyone who can read that directory already has the CA's keys, so neither
 // grants more.
+
 import { existsSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { LOCAL_ACCESS_FILE, type LocalAccess } from "../../agent/api/operator/operator-api.ts";
@@ -9,6 +10,7 @@ import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok } from "../../agent/base/result.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import type { StateFiles } from "../../agent/io/state-files.ts";
 import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
 import { isExpired } from "../auth/operator-token.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
@@ -94,17 +96,19 @@ export async function ensureTokenFile(
 export interface LocalAccessFile {
   readonly sha256: string;
   /** Writes the file through which root on this machine finds the server. */
-  open(access: Omit<LocalAccess, "token">): void;
-  close(): void;
+  open(access: Omit<LocalAccess, "token">): Promise<unknown>;
+  close(): Promise<unknown>;
 }
 
-export function createLocalAccess(stateDir: string): LocalAccessFile {
-  const file = join(stateDir, LOCAL_ACCESS_FILE);
+export function createLocalAccess(files: StateFiles): LocalAccessFile {
   const token = makeSecret();
   return {
     sha256: hashOfSecret(token),
     open: (access) =>
-      writeAtomicSync(file, `${JSON.stringify({ ...access, token } satisfies LocalAccess)}\n`),
-    close: () => rmSync(file, { force: true }),
+      files.store(
+        LOCAL_ACCESS_FILE,
+        `${JSON.stringify({ ...access, token } satisfies LocalAccess)}\n`,
+      ),
+    close: () => files.store(LOCAL_ACCESS_FILE, undefined),
   };
 }

@@ -29,7 +29,14 @@ import type {
   TokenRefusal,
   TokenUse,
 } from "./store.ts";
-import { DEAD_TOKEN_RETENTION_MS, hostOfUse, keyOf, keyText, UNDO_CHANGES_MAX } from "./store.ts";
+import {
+  DEAD_TOKEN_RETENTION_MS,
+  hostOfUse,
+  keyOf,
+  keyText,
+  StoreUnavailable,
+  UNDO_CHANGES_MAX,
+} from "./store.ts";
 
 /**
  * The store retains this many audit lines, rounded up to whole versions, plus as many of operators'
@@ -90,7 +97,8 @@ export class SqliteStore implements Store {
 
   /**
    * `path` may be ":memory:". `epoch` is used only if the file is new, or if `replaceEpoch` marks
-   * it as restored. Throws if another process has the file open, or its schema version is unknown.
+   * it as restored. Throws if another process has the file open, if it is damaged, or if its
+   * schema version is unknown.
    */
   constructor(config: {
     readonly path: string;
@@ -98,28 +106,37 @@ export class SqliteStore implements Store {
     readonly replaceEpoch?: boolean;
   }) {
     this.#db = new DatabaseSync(config.path);
-    this.#db.exec("pragma locking_mode = exclusive");
-    this.#db.exec("pragma journal_mode = wal");
-    this.#db.exec("pragma synchronous = full");
-    this.#open(config.epoch, config.replaceEpoch === true);
+    try {
+      this.#db.exec("pragma locking_mode = exclusive");
+      this.#db.exec("pragma journal_mode = wal");
+      this.#db.exec("pragma synchronous = full");
+      const check = this.#one<{ quick_check: string }>("pragma quick_check(1)")?.quick_check;
+      if (check !== "ok") throw new Error(`the database is malformed: ${check}`);
+      this.#open(config.epoch, config.replaceEpoch === true);
+    } catch (cause) {
+      this.#db.close();
+      throw cause;
+    }
     this.#state = new SqliteState(this.#db);
   }
 
+  /** Writes nothing to an existing store, so that a server starts on a full disk. */
   #open(epoch: number, replaceEpoch: boolean): void {
     this.#transaction(() => {
       const found = this.#one<{ user_version: number }>("pragma user_version")?.user_version ?? 0;
-      if (found !== 0 && found !== SCHEMA_VERSION) {
+      const isNew = this.#one("select 1 from sqlite_schema") === undefined;
+      if (!isNew && found !== SCHEMA_VERSION) {
         throw new Error(
           `the store has schema ${found}, and this meshctl supports only ${SCHEMA_VERSION}: run the meshctl that wrote it`,
         );
       }
-      if (found === 0) {
+      if (isNew) {
         this.#db.exec(SCHEMA);
         this.#run("insert into position values (0, ?, 0)", [epoch]);
+        this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
       } else if (replaceEpoch) {
         this.#run("update position set epoch = max(epoch + 1, ?)", [epoch]);
       }
-      this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
     });
   }
 
@@ -433,11 +450,30 @@ export class SqliteStore implements Store {
       return result;
     } catch (error) {
       if (this.#db.isTransaction) this.#db.exec("rollback");
-      throw error;
+      throw diskFaultOf(error) ?? error;
     } finally {
       this.#tokens = undefined;
     }
   }
+}
+
+/** By SQLite's primary result code (https://sqlite.org/rescode.html). */
+const DISK_FAULTS: Readonly<Record<number, string>> = {
+  8: "is read-only",
+  10: "has an I/O error",
+  13: "is full",
+};
+
+function diskFaultOf(error: unknown): StoreUnavailable | undefined {
+  const { errcode = 0, message = "" } = error as { errcode?: number; message?: string };
+  // Deno's errors have no result code.
+  const fault = DISK_FAULTS[message.includes("disk is full") ? 13 : errcode & 0xff];
+  if (fault === undefined) return undefined;
+  return new StoreUnavailable(
+    `the config server's disk ${fault}, so the change was not stored`,
+    "free space in the server's state directory, or repair its disk, and try again; agents keep their configuration",
+    error,
+  );
 }
 
 function tokenOf({ record, used_at_ms: usedAtMs }: TokenRow): TokenRecord {

@@ -1,9 +1,11 @@
 // Assembles the server's HTTP API. It has no sockets, files or clock of its own; registry.ts passes
 // in each request with its peer.
+
 import { Hono } from "hono";
 import { matchedRoutes } from "hono/route";
 import { stackOf } from "../../../agent/base/errors.ts";
 import type { Log } from "../../../agent/base/log.ts";
+import { storageFaultOf } from "../../../agent/io/state-files.ts";
 import { StoreUnavailable } from "../../store/store.ts";
 import { refuse, tooSoon } from "../errors.ts";
 import type { Bindings } from "../peer.ts";
@@ -33,8 +35,17 @@ export function createApp(deps: AppDeps) {
   const app = new Hono<{ Bindings: Bindings }>();
   app.onError((cause, c) => {
     if (cause instanceof StoreUnavailable) {
-      deps.log.warn("request failed: the store is unavailable", { path: c.req.path });
+      deps.log.warn("request failed: the store is unavailable", {
+        path: c.req.path,
+        reason: cause.message,
+      });
       return refuse(c, 503, "store_unavailable", cause.message, { hint: cause.hint });
+    }
+    const fault = storageFaultOf(cause);
+    if (fault !== undefined) {
+      const message = `the config server cannot write its state directory: ${fault}`;
+      deps.log.warn(message, { path: c.req.path });
+      return refuse(c, 503, "store_unavailable", message, { hint: "repair that, and try again" });
     }
     deps.log.error("internal error while handling a request", {
       path: c.req.path,
