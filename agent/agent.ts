@@ -278,6 +278,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
         },
         onKeys: (keys) => activator.useKeys(keys),
         onSnapshot: (snapshot) => activator.activate(snapshot),
+        onSnapshotLost: (closed) => host.redirect.closePorts(closed),
       },
     );
     const hostName = startedControl.host.host;

@@ -21,6 +21,7 @@ import { type ClientConfig, HttpsServerClient, type ServerClient } from "./clien
 import { type ServerTlsOptions, serverTls } from "./client/server-tls.ts";
 import { ConfigApplier, loadCompiler, type StepGate } from "./config/applier.ts";
 import { CompilerThreads } from "./config/compiler-threads.ts";
+import { readClosedSnapshot } from "./config/guarded-ports.ts";
 import { DiskSnapshotStore } from "./config/snapshot-store.ts";
 import type { PoolList } from "./gossip/member-list.ts";
 import { CertificateRenewer } from "./identity/certificate-renewer.ts";
@@ -70,6 +71,8 @@ export interface ControlDeps {
    * rejects.
    */
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
+  /** Called at startup if the stored version is lost. See readClosedSnapshot(). */
+  onSnapshotLost?(closed: Snapshot): void;
   /** Receives the gossip member list from the server. Undefined if this agent does not gossip. */
   readonly pool?: PoolList | undefined;
   /** Explains one of this host's denials to the server. Undefined if unsupported. */
@@ -195,6 +198,13 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     .bootSources()
     .catch((cause: unknown) =>
       deps.log.error("cannot load the stored configuration", { cause: String(cause) }),
+    )
+    .then(async () => {
+      const closed = applier.snapshot === undefined ? await readClosedSnapshot(files) : undefined;
+      if (closed !== undefined && !isStopped) deps.onSnapshotLost?.(closed);
+    })
+    .catch((cause: unknown) =>
+      deps.log.error("cannot read the guarded ports", { cause: String(cause) }),
     )
     .finally(() => {
       if (isStopped) return;

@@ -82,6 +82,7 @@ export function subsystemsOf(components: Components): Subsystem[] {
       // The rules stay in place, because they prevent plaintext traffic while the agent is down.
       stop: () =>
         upgrade.isReplaced ? redirect.handOver() : redirect.stop(notifier !== undefined),
+      warnings: () => [redirect.warning],
     },
     { resume: () => threads.resume(), shrink: () => threads.shrink() },
     {

@@ -95,6 +95,7 @@ export interface AgentWarning {
     | "jwks_fetch_failed"
     | "metric_series_overflow"
     | "metrics_certificate_failed"
+    | "snapshot_lost"
     | "state_write_failed";
   readonly message: string;
   /** The action that the operator should take. */

@@ -71,8 +71,8 @@ test("an agent of another build loads the sources but not the compiled snapshot"
 test("an agent upgrade keeps the workloads' ports, which the kernel rules still use", async () => {
   expect(await store.loadPorts()).toEqual([]);
   const workloads = [
-    { namespace: "default", name: "b", outboundPort: 15102 },
-    { namespace: "default", name: "a", outboundPort: 15101 },
+    { namespace: "default", name: "b", outboundPort: 15102, ports: [] },
+    { namespace: "default", name: "a", outboundPort: 15101, ports: [] },
   ];
   const snapshot = { ...compiled.snapshot, workloads } as unknown as typeof compiled.snapshot;
   await store.save(sources, { ...compiled, snapshot });

@@ -9,6 +9,7 @@
 // JSON file has its format and the SHA-256 of the rest, so a torn or altered file is logged and
 // ignored. Sources are written first; after a crash between the two writes, they are compiled
 // again.
+
 import { statSync } from "node:fs";
 import { join } from "node:path";
 import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
@@ -19,6 +20,7 @@ import type { StateFiles } from "../../io/state-files.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { type PackedTable, sharedCopy } from "../../policy/packed-table.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
+import { guardedPortFiles } from "./guarded-ports.ts";
 import type { PackedSources } from "./unit-cache.ts";
 import { type ListPiece, listOf } from "./unit-list.ts";
 
@@ -113,11 +115,14 @@ export class DiskSnapshotStore implements SnapshotStore {
     if (this.#isReadOnly) return;
     // Yield, so that the pending ack is sent first.
     await new Promise((resolve) => setImmediate(resolve));
+    const ports = await guardedPortFiles(compiled.snapshot, this.#files);
     const stored = withBuffers(compiled, (bytes) => Buffer.from(bytes).toString("base64"));
     const isStored = await this.#files.storeGroup(DIRECTORY, [
+      ...ports.added,
       { path: pathOf(SOURCES), text: seal(SOURCES, this.#build, sources) },
       { path: pathOf(COMPILED), text: seal(COMPILED, this.#build, stored) },
       { path: pathOf(CHANGES) },
+      ...ports.removed,
     ]);
     this.#knownState = isStored ? this.#fileState : undefined;
   }

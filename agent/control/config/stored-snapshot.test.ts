@@ -1,7 +1,7 @@
 // Tests reading the stored snapshot from outside the agent.
 
 import { afterAll, expect, test } from "bun:test";
-import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { stateFilesIn } from "../../../test/support/base/state-files.ts";
@@ -81,4 +81,28 @@ test("after an upgrade and a reboot, the redirect can still read the last good v
   expect(later?.version).toBe(7);
   // The files belong to the agent, which may be writing them.
   expect(files()).toEqual(before);
+});
+
+test("a host that never had a version has no rules, and a host that lost it closes its ports", async () => {
+  const read = () =>
+    readStoredSnapshot(
+      { build: "1", addresses: [] },
+      { files: stateFilesIn(stateDir), log: SILENT_LOG },
+    );
+  const ports = async () =>
+    (await read())?.workloads.flatMap((one) =>
+      one.ports.map((port) => `${port.appPort} ${port.mtls}`),
+    );
+  for (const name of readdirSync(stateDir)) rmSync(join(stateDir, name), { recursive: true });
+  expect(await read()).toBeUndefined();
+  await stateFilesIn(stateDir).store("guarded-ports/tcp-7000", ""); // no longer declared
+  await serve("1");
+  expect(await ports()).toEqual(["8080 permissive"]);
+  await writeHostState(stateDir, { host: "vm-1", trustDomain: "", servers: [], joinedAtMs: 0 });
+  for (const name of ["sources", "compiled"]) truncateSync(join(stateDir, `snapshot/${name}.json`));
+  expect(await ports()).toEqual(["8080 strict"]);
+  truncateSync(join(stateDir, "host.json"));
+  expect(await ports()).toEqual(["8080 strict"]);
+  rmSync(join(stateDir, "snapshot"), { recursive: true });
+  expect(await ports()).toEqual(["8080 strict"]);
 });

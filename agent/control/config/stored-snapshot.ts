@@ -4,21 +4,44 @@
 // because the files belong to the agent.
 
 import type { Log } from "../../base/log.ts";
+import { err, ok } from "../../base/result.ts";
 import type { StateFiles } from "../../io/state-files.ts";
 import { wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { readHostState } from "../state/host-state.ts";
 import { ConfigApplier, loadCompiler } from "./applier.ts";
+import { readClosedSnapshot } from "./guarded-ports.ts";
 import { DiskSnapshotStore } from "./snapshot-store.ts";
 
-/** Resolves to undefined if the host has not joined, or its agent never received a version. */
+interface Config {
+  readonly build: string;
+  readonly addresses: readonly string[];
+}
+interface Deps {
+  readonly files: StateFiles;
+  readonly log: Log;
+}
+
+/**
+ * If the stored version is lost, resolves to a snapshot that only closes the guarded ports. Resolves
+ * to undefined if there is neither a version nor a guarded port.
+ */
 export async function readStoredSnapshot(
-  config: {
-    readonly build: string;
-    readonly addresses: readonly string[];
-  },
-  deps: { readonly files: StateFiles; readonly log: Log },
+  config: Config,
+  deps: Deps,
 ): Promise<Snapshot | undefined> {
+  const found = await readLastVersion(config, deps).then(ok, err);
+  if (found.ok && found.value !== undefined) return found.value;
+  const closed = await readClosedSnapshot(deps.files);
+  if (closed === undefined && !found.ok) throw found.error;
+  if (closed !== undefined)
+    deps.log.error("the stored configuration is lost; the rules close all guarded ports", {
+      hint: "the agent opens them again when it reaches its config server",
+    });
+  return closed;
+}
+
+async function readLastVersion(config: Config, deps: Deps): Promise<Snapshot | undefined> {
   const store = new DiskSnapshotStore({ ...config, isReadOnly: true }, deps);
   const compiled = await store.loadCompiled();
   if (compiled !== undefined) return wholeSnapshot(compiled.snapshot);

@@ -1,10 +1,12 @@
 // Writes versions to disk, one at a time. Queued versions are coalesced, so a burst costs two
 // writes. A change to a few parts is appended as a delta. The full files are rewritten when deltas
 // pile up, and before the agent exits.
+
 import type { ConfigUnit } from "../../api/session/session.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
+import { guardedPortsOf } from "./guarded-ports.ts";
 import { hashOfManifest, type SnapshotStore, type StoredChange } from "./snapshot-store.ts";
 import { cachedUnit, openSources, type SlotEntry, type UnitCache, unitsOf } from "./unit-cache.ts";
 import { type CompactManifest, changeBetween } from "./unit-list.ts";
@@ -123,6 +125,8 @@ export class VersionWriter {
     const isSmall = dictionary !== undefined && dictionary === old.cache.parts?.table.dictionary;
     // After a crash, the workloads' ports are read from the full files.
     if (!isSmall || portsOf(old.snapshot) !== portsOf(now.snapshot)) return undefined;
+    if (guardedPortsOf(old.snapshot).join() !== guardedPortsOf(now.snapshot).join())
+      return undefined;
     const isFull = before.appended >= APPENDED_MAX || before.chars > APPENDED_CHARS_MAX;
     if (isFull || store.append === undefined) return undefined;
     const { units, ...manifest } = now.manifest.parsed;

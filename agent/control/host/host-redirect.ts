@@ -2,8 +2,8 @@
 // that captures DNS only while the agent is alive.
 
 import { MESH_PORT } from "../../api/schema/constants.ts";
-import type { AgentStatus } from "../../api/session/admin.ts";
-import type { Timers } from "../../base/clock.ts";
+import type { AgentStatus, AgentWarning } from "../../api/session/admin.ts";
+import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { hostAddresses } from "../../os/host/host-facts.ts";
 import { ConntrackSocket } from "../../os/netlink/conntrack-socket.ts";
@@ -33,6 +33,15 @@ export interface HostRedirectFacts {
 const REMOVED =
   "removed by `meshctl redirect remove`; it returns with the next version or `meshctl redirect apply`";
 
+const SNAPSHOT_LOST: AgentWarning = {
+  code: "snapshot_lost",
+  message: "the stored configuration is lost, so this host's guarded ports are closed",
+  hint: "restore the connection to a config server; the agent then recovers by itself",
+};
+/** While the snapshot is lost, the interval at which to check that the earlier rules still exist. */
+const RULES_CHECK_MS = 1_000;
+const GUARD_INPUT_CHAIN = { family: "inet", table: "ironmesh_guard", name: "hook_in" } as const;
+
 export class HostRedirect {
   readonly #options: AgentOptions;
   #resolvers: readonly string[];
@@ -43,6 +52,9 @@ export class HostRedirect {
   #lease: DnsLease | undefined;
   /** True once the DNS lease has started, or none is needed. */
   #isCapturing = false;
+  /** Set from closePorts() until the first version. */
+  #closed: Snapshot | undefined;
+  #rulesCheck: Timer | undefined;
 
   constructor(
     options: AgentOptions,
@@ -122,9 +134,38 @@ export class HostRedirect {
     return this.#reconciler.problem ?? `redirect by ${this.#reconciler.backend}`;
   }
 
+  get warning(): AgentWarning | undefined {
+    return this.#closed && SNAPSHOT_LOST;
+  }
+
+  /**
+   * Closes the guarded ports until update(), because the snapshot is lost (ADR 95). DNS is not
+   * captured, because no thread would respond.
+   */
+  closePorts(closed: Snapshot): void {
+    if (!this.#isWanted) return;
+    this.#deps.log.error(SNAPSHOT_LOST.message, { hint: SNAPSHOT_LOST.hint });
+    this.#closed = closed;
+    this.#keepClosed();
+  }
+
+  /** Existing rules stay, because they also capture the endpoints that `#closed` lacks. */
+  #keepClosed(): void {
+    const { timers, log } = this.#deps;
+    if (this.#closed === undefined) return;
+    if (!this.isAbsent && this.#kernel.chainState(GUARD_INPUT_CHAIN) !== undefined) {
+      this.#rulesCheck = timers.after(RULES_CHECK_MS, () => this.#keepClosed());
+      return;
+    }
+    void this.#reconciler.apply(this.#closed).then((applied) => {
+      if (!applied.ok) log.error("failed to apply the redirect rules", { reason: applied.error });
+    });
+  }
+
   /** Resolves when the kernel's rules match this snapshot, or after the failure was logged. */
   async update(snapshot: Snapshot): Promise<void> {
     if (!this.#isWanted) return;
+    this.#closed = undefined;
     if (this.#lease === undefined) await this.#takeOverLease();
     const applied = await this.#reconciler.apply(snapshot);
     if (applied.ok) {
@@ -180,18 +221,20 @@ export class HostRedirect {
    * second after this process exits.
    */
   stop(areSocketsKept: boolean): void {
-    this.#reconciler.stop();
+    this.pause();
     if (!areSocketsKept) this.#lease?.stop();
   }
 
   /** Stops reconciling during an upgrade, because the successor may have different rules. */
   pause(): void {
+    this.#rulesCheck?.cancel();
     this.#reconciler.stop();
   }
 
   /** Resumes reconciling after a failed upgrade. */
   resume(): void {
     this.#reconciler.resume();
+    this.#keepClosed();
   }
 
   /** Leaves the rules and the DNS lease to the successor. */

@@ -1,0 +1,140 @@
+// Tests real agents and a server on full disks, and a host that lost its snapshot (ADR 95). The
+// state directories of agent b and of the server are small tmpfs mounts.
+import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import { spawnSync } from "node:child_process";
+import { mkdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
+import { fullTierTest } from "../../support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { BACKEND, UID } from "../support/ports.ts";
+
+setDefaultTimeout(120_000);
+const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("full disks"));
+const test = fullTierTest(can);
+const mounts: string[] = [];
+const serverArgs = ["--certificate-lifetime", "10"];
+let mesh: Mesh;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up([], [], serverArgs, undefined, async (hosts) => {
+    for (const name of ["agent-b", "server"]) {
+      const path = `${hosts.directory}/state-${name}`;
+      mkdirSync(path);
+      const options = ["-t", "tmpfs", "-o", "size=8m,mode=0700", "tmpfs", path];
+      if (spawnSync("mount", options).status !== 0) throw new Error(`cannot mount ${path}`);
+      mounts.push(path);
+    }
+  });
+});
+afterAll(async () => {
+  for (const path of mounts) spawnSync("umount", ["--lazy", path]);
+  await mesh?.down();
+});
+
+/** Returns the function that frees the space again. */
+function fill(name: string): () => void {
+  const path = `${mesh.stateOf(name)}/filler`;
+  expect(() => writeFileSync(path, new Uint8Array(8 << 20))).toThrow("ENOSPC");
+  return () => rmSync(path);
+}
+
+const codeOf = async (path: string): Promise<string | undefined> =>
+  (await mesh.curl("-m", "5", `http://web${path}`).catch(() => undefined))?.code;
+const untilServed = () =>
+  eventually("a request to b succeeds", async () => (await codeOf("/")) === "200", 30_000);
+
+/** The status that a client without an agent gets from the app's port. `000`: no response. */
+async function plaintextCode(path = "/"): Promise<string> {
+  const url = `http://${ADDRESS.b}:${BACKEND.http}${path}`;
+  const curl = ["curl", "-s", "-m", "2", "-o", "/dev/null", "-w", "%{http_code}", url];
+  return (await mesh.hosts.run("c", curl, { uid: UID.outside })).stdout;
+}
+
+const deny = (path: string): string => `
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: deny }
+spec:
+  selector: { matchLabels: { app: backend } }
+  action: DENY
+  rules: [{ to: [{ operation: { paths: ["${path}"], ports: ["${BACKEND.http}"] } }] }]`;
+
+test("a host with a full disk serves beyond its stored certificates, and returns after a crash", async () => {
+  await untilServed();
+  const free = fill("agent-b");
+  const file = `${mesh.stateOf("agent-b")}/identities/ironmesh-system@host.b.json`;
+  const storedUntilMs = (): number => JSON.parse(readFileSync(file, "utf8")).notAfterMs;
+  while (Date.now() < storedUntilMs() + 5_000) expect(await codeOf("/")).toBe("200");
+  expect(await mesh.metric("b", "ironmesh_state_write_failed")).toBe(1);
+  expect((await mesh.check("b")).stdout).toContain("the disk is full (ENOSPC)");
+  expect(await mesh.meshctl("status")).toContain("NOT STORED");
+  await mesh.kill("b");
+  mesh.startAgent("b");
+  await untilServed();
+  free();
+  await eventually(
+    "the agent stores its state",
+    async () => (await mesh.metric("b", "ironmesh_state_write_failed")) === 0,
+  );
+  expect(storedUntilMs()).toBeGreaterThan(Date.now());
+});
+
+test("a server with a full disk reports it, restarts, and renews certificates", async () => {
+  const free = fill("server");
+  await expect(mesh.apply(deny("/other"))).rejects.toThrow("the config server's disk is full");
+  await mesh.kill("server");
+  spawnSync("sh", ["-c", `cat /dev/zero >>${mesh.stateOf("server")}/filler`]);
+  const issued = (): number => mesh.log("agent-a").split("certificate issued").length;
+  const before = issued();
+  serverArgs.length = 0; // the later tests keep the server down for more than ten seconds
+  mesh.startServer();
+  await eventually("agent a renews a certificate", () => issued() > before, 30_000);
+  free();
+  await mesh.apply(deny("/other"));
+  await untilServed();
+});
+
+test("a host that lost its snapshot keeps its ports closed, also after a boot without a server", async () => {
+  expect(await plaintextCode()).toBe("200");
+  await mesh.kill("server");
+  await mesh.kill("b");
+  for (const name of ["sources", "compiled"])
+    truncateSync(`${mesh.stateOf("agent-b")}/snapshot/${name}.json`);
+  const removeRules = async (): Promise<void> => {
+    expect((await mesh.redirect("b", "remove")).code).toBe(0);
+    expect(await plaintextCode()).toBe("200");
+  };
+  await removeRules();
+  expect((await mesh.redirect("b", "apply", "--boot")).stderr).toContain("configuration is lost");
+  expect(await plaintextCode()).toBe("000");
+  await removeRules();
+  mesh.startAgent("b");
+  await eventually(
+    "the agent applies rules",
+    async () => (await mesh.status("b"))?.redirect.isApplied,
+  );
+  expect(await plaintextCode()).toBe("000");
+  expect((await mesh.status("b"))?.warnings.map(({ code }) => code)).toContain("snapshot_lost");
+  expect(await mesh.isReady("b")).toBe(false);
+  mesh.startServer();
+  await untilServed();
+  expect(await plaintextCode()).toBe("200");
+  expect((await mesh.status("b"))?.warnings).toEqual([]);
+});
+
+test("a DENY that cannot be stored is reported, enforced, and survives an upgrade without a server", async () => {
+  const free = fill("agent-b");
+  await expect(mesh.apply(deny("/secret"))).rejects.toThrow(/not stored.*\n.*b: .*disk is full/);
+  expect(await plaintextCode("/secret")).toBe("403");
+  await mesh.kill("server");
+  const { pid } = await mesh.untilServing("b");
+  expect(await mesh.upgrade("b")).toMatchObject({ code: 0 });
+  expect((await mesh.untilServing("b")).pid).not.toBe(pid);
+  expect(await plaintextCode("/secret")).toBe("403");
+  free();
+  const sources = `${mesh.stateOf("agent-b")}/snapshot/sources.json`;
+  await eventually("the new process stores it", () =>
+    readFileSync(sources, "utf8").includes("/secret"),
+  );
+});
