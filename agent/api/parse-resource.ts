@@ -1,5 +1,6 @@
 // Validates any value as a resource and reports all its problems. This file loads zod and every
 // schema, so import it lazily on the agent's startup path.
+
 import * as z from "zod";
 import { err, ok, type Problem, type Result } from "../base/result.ts";
 import { withoutEmpty } from "./empty-fields.ts";
@@ -16,6 +17,7 @@ import { virtualServiceSpec } from "./networking/virtual-service.ts";
 import { canonicalJson } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 import { DRY_RUN, isDryRun } from "./schema/policy-values.ts";
+import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "./schema/regex.ts";
 import { SYSTEM_NAMESPACE } from "./schema/spiffe.ts";
 import { authorizationPolicySpec } from "./security/security.ts";
 import { UNIT_BYTES_MAX } from "./session/session.ts";
@@ -25,6 +27,8 @@ import { UNIT_BYTES_MAX } from "./session/session.ts";
  * likely a mistake that would let clients in.
  */
 const ROUTING = /^(?:networking\.istio\.io|gateway\.networking\.(?:x-)?k8s\.io)\//;
+
+const TOO_MANY_REGEXES = `has regexes of more than ${REGEX_SIZE_SUM_MAX} instructions in total: use exact or prefix matches for some`;
 
 export type FieldPath = readonly PropertyKey[];
 /**
@@ -69,6 +73,11 @@ export function checkResource(document: unknown, location: SourceLocation = ""):
   };
   for (const finding of found.findings) report(finding.severity, finding.path, finding.reason);
   if (found.kind === undefined) return { resource: undefined, problems };
+  // Checked before the schema, which parses every regex.
+  if (regexSizeIn(found.spec) > REGEX_SIZE_SUM_MAX) {
+    report("error", ["spec"], TOO_MANY_REGEXES);
+    return { resource: undefined, problems };
+  }
 
   const { spec: schema }: KindSchema = KIND_SCHEMAS[found.kind];
   const takesEmpty = ROUTING.test(found.apiVersion) && found.kind !== "ReferenceGrant";

@@ -30,7 +30,7 @@ const ENVOY_HEADER = /^x-(?:envoy-.*|forwarded-(?:client-cert|proto)|request-id)
  * normalisation may change the text.
  */
 const RESPELT =
-  /(?:%(?:2[DE]|3\d|[46][1-9A-F]|[57][\dA]|5[CF]|7E|.?[a-f])|\\|(?<=\/)\.\.?(?:\/|$)).*/s;
+  /(?:%(?:2[DE]|3\d|[46][1-9A-F]|[57][\dA]|5[CF]|7E|.?[a-f])|\\|(?<=\/)\.\.?(?:[/;]|$)).*/s;
 const BY_HAND = "write a rule with exact texts, prefixes or `{*}` templates, or a CUSTOM policy";
 const APPROXIMATED: Readonly<Record<Verdict, Advice>> = {
   allow: ["refuses", "policies cannot state this condition, so the allow matches less", BY_HAND],

@@ -3,7 +3,7 @@
 
 import type { HttpMatchSpec, StringMatchSpec } from "../../agent/api/networking/http-match.ts";
 import { headerName, headerOperations, retryOn } from "../../agent/api/schema/http-fields.ts";
-import { regexReason } from "../../agent/api/schema/schema-parts.ts";
+import { regexReason } from "../../agent/api/schema/regex.ts";
 import type { Fields } from "./consul/fields.ts";
 import { filled } from "./draft.ts";
 

@@ -336,6 +336,17 @@ test("a writer's routes, ports and labels are bounded, because every agent compi
   ]);
 });
 
+test("the regexes of a namespace are bounded by their compiled size", () => {
+  const matches = Array(20).fill("{uri: {regex: 'a{1000}'}}").join(", ");
+  const one = resource(
+    "VirtualService",
+    `{hosts: [web], http: [{match: [${matches}], directResponse: {status: 200}}]}`,
+  );
+  const created = [{ before: undefined, after: one, subject: one }];
+  expect(refusedPaths(one)).toEqual([]);
+  expect(check?.(created, [one])[0]?.reason).toContain("more than 32768 instructions in regexes");
+});
+
 test("a wildcard or many hosts do not multiply a writer's routes past the quota", () => {
   const matches = (count: number): string =>
     Array.from({ length: count }, (_, i) => `{uri: {exact: /${i}}}`).join();

@@ -13,6 +13,7 @@ import {
 } from "../../agent/api/operator/roles.ts";
 import { type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "../../agent/api/schema/regex.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
 import type { Edit, EditCheck } from "../model/edits.ts";
@@ -155,6 +156,7 @@ function quotaProblems(
       `routes (matches times destinations times hosts; a wildcard host counts as ${WILDCARD_HOSTS})`,
       routeCountOf,
     ],
+    [REGEX_SIZE_SUM_MAX, "instructions in regexes", ({ spec }) => regexSizeIn(spec)],
     [NAMESPACE_CHARS_MAX, "characters of JSON", (one) => JSON.stringify(one).length],
   ];
   return quotas.flatMap(([max, unit, sizeOf]) => {

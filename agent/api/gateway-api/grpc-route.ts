@@ -1,8 +1,10 @@
 // Schema of gateway.networking.k8s.io GRPCRoute, which routes gRPC calls by service and method.
 // https://gateway-api.sigs.k8s.io/reference/spec/#grpcroute
+
 import * as z from "zod";
+import { regexReason } from "../schema/regex.ts";
 import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
-import { across, fields, list, regexReason } from "../schema/schema-parts.ts";
+import { across, fields, list } from "../schema/schema-parts.ts";
 import { headersMatched } from "./http-route.ts";
 import { backendFilters, grpcFilters } from "./route-filters.ts";
 

@@ -1,9 +1,11 @@
 // Schema of gateway.networking.k8s.io HTTPRoute, which routes requests to a Gateway, or to a
 // Service from within the mesh.
 // https://gateway-api.sigs.k8s.io/reference/spec/#httproute
+
 import * as z from "zod";
 import { parseDuration } from "../schema/duration.ts";
 import { headerName } from "../schema/http-fields.ts";
+import { regexReason } from "../schema/regex.ts";
 import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
 import {
   across,
@@ -15,7 +17,6 @@ import {
   list,
   nonEmpty,
   type Report,
-  regexReason,
 } from "../schema/schema-parts.ts";
 import { backendFilters, type FilterSpec, filters } from "./route-filters.ts";
 

@@ -1,7 +1,9 @@
 // Schema of the match conditions of a VirtualService's HTTP route.
+
 import * as z from "zod";
 import { headerOrClaimName } from "../schema/http-fields.ts";
 import { MATCH_ANY } from "../schema/policy-values.ts";
+import { regexReason } from "../schema/regex.ts";
 import {
   across,
   asciiReason,
@@ -10,7 +12,6 @@ import {
   list,
   nonEmpty,
   port,
-  regexReason,
 } from "../schema/schema-parts.ts";
 
 const regexOrAnything = z.string().check(

@@ -2,18 +2,12 @@
 // fields by name, and Istio's scalar types. Error messages are predicates ("must be ...", "is not
 // ...") that follow the field's path.
 
-import { RE2JS } from "re2js";
 import * as z from "zod";
-import { isAscii, toByteString } from "../../base/bytes.ts";
-import { messageOf } from "../../base/errors.ts";
+import { isAscii } from "../../base/bytes.ts";
 import { parseDuration } from "./duration.ts";
+import { regexReason } from "./regex.ts";
 import { suggest } from "./suggest.ts";
 
-/**
- * Maximum length of a regex in a resource. Istio's proxies limit the compiled program's size
- * instead.
- */
-export const REGEX_LENGTH_MAX = 1024;
 export const LIST_LENGTH_MAX = 4096;
 
 export type Strict<S extends z.ZodRawShape> = z.ZodObject<S, z.core.$strict>;
@@ -189,17 +183,6 @@ export const durationOrZero = text((v) => {
  * supported.
  */
 export const regex = text(regexReason);
-export function regexReason(pattern: string): string | undefined {
-  if (pattern === "") return "must not be empty";
-  if (pattern.length > REGEX_LENGTH_MAX)
-    return `must be a regex of at most ${REGEX_LENGTH_MAX} characters`;
-  try {
-    RE2JS.compile(toByteString(pattern));
-    return undefined;
-  } catch (error) {
-    return `must be an RE2 regex: ${messageOf(error)}`;
-  }
-}
 
 /** The agent rejects requests with other bytes in the path or host, so such a value never matches. */
 export const asciiReason = (value: string): string | undefined =>

@@ -143,3 +143,24 @@ test("a path or host outside ASCII is rejected, because no request could match i
     "spec.rules[0].to[0].operation.paths[0]",
   ]);
 });
+
+test("every regex field counts towards the size of a resource's regexes", () => {
+  const many = (text: string): string => Array(33).fill(text.replace("RE", "'a{1000}'")).join(", ");
+  const istio = (route: string) =>
+    problemsIn(
+      "VirtualService",
+      `{ hosts: [a], http: [${many(route)}] }`,
+      "networking.istio.io/v1",
+    );
+  const api = (kind: string, match: string) =>
+    problemsIn(kind, `{ rules: [{ matches: [${many(match)}] }] }`);
+  for (const problems of [
+    istio("{ match: [{ headers: { a: { regex: RE } } }] }"),
+    istio("{ corsPolicy: { allowOrigins: [{ regex: RE }] } }"),
+    istio("{ rewrite: { uriRegexRewrite: { match: RE } } }"),
+    api("HTTPRoute", "{ path: { type: RegularExpression, value: RE } }"),
+    api("GRPCRoute", "{ method: { type: RegularExpression, service: RE } }"),
+    api("GRPCRoute", "{ method: { type: RegularExpression, method: RE } }"),
+  ])
+    expect(problems).toEqual([expect.stringContaining("more than 32768 instructions in total")]);
+});

@@ -7,7 +7,7 @@ import type { RequestView } from "../request-view.ts";
 import { headerReader } from "../request-view.ts";
 import type { HttpMatch, HttpRoute, StringMatch } from "../routing.ts";
 import type { ServicePort, Snapshot } from "../snapshot.ts";
-import { matchesHttp, pickDestination, routeHttp, routeTcp } from "./match-route.ts";
+import { pickDestination, routeHttp, routeIn, routeTcp } from "./match-route.ts";
 import { Tables } from "./tables.ts";
 
 const request = (given: Partial<RequestView> & { headers?: Record<string, string> } = {}) => ({
@@ -18,6 +18,16 @@ const request = (given: Partial<RequestView> & { headers?: Record<string, string
   ...headerReader(Object.entries(given.headers ?? {})),
   ...given,
 });
+
+const routesOf = (...matches: readonly HttpMatch[]): HttpRoute[] =>
+  matches.map((match, i) => ({
+    name: `${i}`,
+    matches: [match],
+    action: { is: "direct", status: 200, body: "" },
+    headers: NO_HEADERS,
+  }));
+const matchesHttp = (match: HttpMatch, given: RequestView): boolean =>
+  routeIn(routesOf(match), given) !== undefined;
 
 const uri = (value: string, is: "exact" | "prefix" | "regex" = "exact"): HttpMatch => ({
   uri: { is, value },
@@ -49,6 +59,29 @@ describe("uri", () => {
     expect(matchesHttp(uri("(?=a)", "regex"), request({ path: "a" }))).toBe(false);
     const evil = uri("/(a+)+b", "regex");
     expect(matchesHttp(evil, request({ path: `/${"a".repeat(5000)}` }))).toBe(false);
+  });
+
+  test("a request that reaches an unusable regex gets no later route", () => {
+    for (const value of ["(?=a)", "a{600}b{600}"]) {
+      const without = { withoutHeaders: [{ name: "x", match: { is: "regex", value } as const }] };
+      expect(routeIn(routesOf(uri(value, "regex"), {}), request())).toBeUndefined();
+      expect(routeIn(routesOf(without), request())).toBeUndefined();
+      expect(routeIn(routesOf({}, uri(value, "regex")), request())?.name).toBe("0");
+    }
+  });
+
+  test("a request that exceeds the budget of its regexes gets no later route", () => {
+    const routes = routesOf(...Array(50).fill(uri("(?:.*a){20}b", "regex")), {});
+    expect(routeIn(routes, request({ path: `/${"a".repeat(200)}` }))).toBeUndefined();
+    expect(routeIn(routes, request({ path: "/short" }))?.name).toBe("50");
+  });
+
+  test("the budget suffices for 800 ordinary regexes", () => {
+    const matches = Array.from({ length: 800 }, (_, i) =>
+      uri(`/api/v1/shops/[^/]+/r${i}`, "regex"),
+    );
+    const path = "/api/v1/shops/0123456789abcdef/r799";
+    expect(routeIn(routesOf(...matches), request({ path }))?.name).toBe("799");
   });
 });
 

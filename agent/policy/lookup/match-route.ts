@@ -2,12 +2,11 @@
 // match wins.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#HTTPMatchRequest
 
-import { RE2JS } from "re2js";
 import { unreachable } from "../../base/assert.ts";
-import { toByteString } from "../../base/bytes.ts";
 import { claimAt, claimMatches } from "../end-user.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import { wildcardMatches } from "../match/hosts.ts";
+import { RegexBudget, RegexProgram } from "../match/regex-program.ts";
 import { type RequestView, repeatedValues } from "../request-view.ts";
 import type {
   ClaimMatch,
@@ -35,13 +34,31 @@ export function routeHttp(
   return routeIn(tables.httpRoutesFor(workload, servicePort), request);
 }
 
-/** Returns the first matching route. */
+/** Matching is synchronous, so one budget serves all requests of a thread. */
+const budget = new RegexBudget();
+
+/**
+ * Returns the first matching route. A request has no route if it reaches an unusable regex, or
+ * exceeds its budget. A later route must not get a request that an earlier one might have taken.
+ */
 export function routeIn(routes: readonly HttpRoute[], request: RequestView): HttpRoute | undefined {
+  budget.reset();
   for (const route of routes) {
     if (route.matches.length === 0) return route;
-    for (const match of route.matches) if (matchesHttp(match, request)) return route;
+    for (const match of route.matches) {
+      const isMatch = matchesHttp(match, request);
+      if (budget.isExceeded) return undefined;
+      if (isMatch) return route;
+    }
   }
   return undefined;
+}
+
+/** For the origins of a CORS policy. A regex that is unusable or exceeds the budget never matches. */
+export function matchesAnyString(matches: readonly StringMatch[], value: string): boolean {
+  budget.reset();
+  for (const match of matches) if (matchesString(match, value)) return true;
+  return false;
 }
 
 /**
@@ -118,7 +135,7 @@ export function pickDestination(
  * Port, source labels and source namespace are not checked, because compile() and Tables have
  * already filtered by them.
  */
-export function matchesHttp(match: HttpMatch, request: RequestView): boolean {
+function matchesHttp(match: HttpMatch, request: RequestView): boolean {
   return (
     matchesText(match.method, request.method) &&
     matchesUri(match, request.path) &&
@@ -134,7 +151,7 @@ export function matchesHttp(match: HttpMatch, request: RequestView): boolean {
 const matchesText = (match: StringMatch | undefined, value: string): boolean =>
   match === undefined || matchesString(match, value);
 
-export function matchesString(match: StringMatch, value: string | undefined): boolean {
+function matchesString(match: StringMatch, value: string | undefined): boolean {
   if (value === undefined) return false;
   switch (match.is) {
     case "exact":
@@ -142,7 +159,7 @@ export function matchesString(match: StringMatch, value: string | undefined): bo
     case "prefix":
       return value.startsWith(match.value);
     case "regex":
-      return regexOf(match)?.matches(toByteString(value)) ?? false;
+      return matchesRegex(match, value);
     case "present":
       return true;
     default:
@@ -233,28 +250,28 @@ function queryValue(query: string, name: string): string | undefined {
   return undefined;
 }
 
-/** Keyed by the match object, so that compiled regexes are freed with their snapshot. */
-const regexes = new WeakMap<StringMatch, RE2JS | "invalid">();
-
-function regexOf(match: StringMatch & { is: "regex" }): RE2JS | undefined {
-  let known = regexes.get(match);
-  if (known === undefined) {
-    known = compileRegex(match.value) ?? "invalid";
-    regexes.set(match, known);
-  }
-  return known === "invalid" ? undefined : known;
+function matchesRegex(match: StringMatch & { is: "regex" }, value: string): boolean {
+  if (budget.isExceeded) return false;
+  const program = programOf(match);
+  // `apply` rejects such a regex, so only a damaged or foreign snapshot has one.
+  if (program === "unusable") return budget.spend(Number.POSITIVE_INFINITY);
+  return program.matches(value, budget);
 }
 
-/**
- * Returns undefined for invalid RE2, which then never matches. The parser rejects such resources,
- * but a foreign snapshot must not stop traffic.
- */
-function compileRegex(pattern: string): RE2JS | undefined {
-  try {
-    return RE2JS.compile(toByteString(pattern));
-  } catch {
-    return undefined;
-  }
+/** Keyed by the match object, so that programs are freed with their snapshot. */
+const programs = new WeakMap<StringMatch, RegexProgram | "unusable">();
+/** A route is copied for each of its hosts and ports. The copies share a program. */
+const byPattern = new Map<string, WeakRef<RegexProgram>>();
+const PATTERNS_MAX = 8_192;
+
+function programOf(match: StringMatch & { is: "regex" }): RegexProgram | "unusable" {
+  const known = programs.get(match);
+  if (known !== undefined) return known;
+  const program = byPattern.get(match.value)?.deref() ?? RegexProgram.compile(match.value);
+  programs.set(match, program ?? "unusable");
+  if (byPattern.size >= PATTERNS_MAX) byPattern.clear();
+  if (program !== undefined) byPattern.set(match.value, new WeakRef(program));
+  return program ?? "unusable";
 }
 
 const subnets = new WeakMap<readonly string[], AddressBlocks>();

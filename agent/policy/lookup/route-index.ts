@@ -3,7 +3,7 @@
 
 import type { RequestView } from "../request-view.ts";
 import type { HttpRoute } from "../routing.ts";
-import { matchesHttp } from "./match-route.ts";
+import { routeIn } from "./match-route.ts";
 
 /** Shorter lists are scanned linearly. */
 const INDEXED_FROM = 16;
@@ -21,11 +21,7 @@ export class RouteIndex {
 
   /** Returns the first matching route. */
   find(request: RequestView): HttpRoute | undefined {
-    for (const route of this.#candidates(request)) {
-      const [match] = route.matches;
-      if (match === undefined || matchesHttp(match, request)) return route;
-    }
-    return undefined;
+    return routeIn(this.#candidates(request), request);
   }
 
   #candidates({ path }: RequestView): readonly HttpRoute[] {

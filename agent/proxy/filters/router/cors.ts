@@ -2,7 +2,7 @@
 // another origin read a response. Only browsers enforce CORS; it does not keep other clients out.
 // As in Envoy, preflight requests from disallowed origins are forwarded to the app.
 // https://fetch.spec.whatwg.org/#http-cors-protocol
-import { matchesString } from "../../../policy/lookup/match-route.ts";
+import { matchesAnyString } from "../../../policy/lookup/match-route.ts";
 import type { CorsPolicy, HeaderField } from "../../../policy/routing.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
 import type { LocalReply } from "../../http/request/traffic-plan.ts";
@@ -58,6 +58,5 @@ export function applyCors(
 const field = (name: string, value: string): HeaderField[] => (value === "" ? [] : [[name, value]]);
 
 const allows = ({ origins }: CorsPolicy, origin: string): boolean =>
-  origins.some(
-    (match) => (match.is === "exact" && match.value === "*") || matchesString(match, origin),
-  );
+  origins.some((match) => match.is === "exact" && match.value === "*") ||
+  matchesAnyString(origins, origin);

@@ -50,6 +50,16 @@ describe("routes", () => {
     expect(apps[0]?.text).toStartWith("GET /x%20y/b?c HTTP/1.1\r\n");
   });
 
+  test("a regex rewrite that could exceed its budget rejects the request", () => {
+    const mesh = withRoute(forwardRoute({ rewrite: { uriRegex: { match: "a", rewrite: "b" } } }));
+    const apps = app(mesh, () => undefined);
+    const request = (length: number) =>
+      `GET /${"a".repeat(length)} HTTP/1.1\r\nhost: server\r\n\r\n`;
+    expect(sendRequest(mesh, request(5_000))).toStartWith("HTTP/1.1 431 ");
+    sendRequest(mesh, request(500));
+    expect(apps.map(({ text }) => text.split(" ")[1])).toEqual([`/${"b".repeat(500)}`]);
+  });
+
   test("a rewrite to any text gives a valid request target", () => {
     for (const [uri, target] of [
       ["/\u{1f600}", "/%F0%9F%98%80"],

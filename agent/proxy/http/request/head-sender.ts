@@ -70,6 +70,7 @@ export class HeadSender {
     if (head.find(SCHEME_NAME) >= 0 && !takesScheme(plan)) head.drop(SCHEME_NAME);
     if (tail.isFull) return -1;
     const rewrite = plan.rewrite === undefined ? undefined : rewriteOf(plan.rewrite, plan, head);
+    if (rewrite === undefined && plan.rewrite !== undefined) return -1;
     if (rewrite === undefined && !head.isSimple)
       return this.#write(head, tail, bytes, headEnd, stop, limit);
     const { scratch } = this.#network;

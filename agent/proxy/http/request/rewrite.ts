@@ -9,33 +9,31 @@ import type { ForwardPlan } from "./traffic-plan.ts";
 
 /**
  * `plan.matches` are the route's matches. The one that matched the request determines which part is
- * replaced.
+ * replaced. Returns undefined if the path is too long for the route's regex.
  */
 export function rewriteOf(
   rewrite: NonNullable<ForwardPlan["rewrite"]>,
   plan: { readonly matches: readonly HttpMatch[] },
   head: RequestHead,
-): RequestRewrite {
+): RequestRewrite | undefined {
+  const authority = rewrite.authority === undefined ? undefined : bytesOf(rewrite.authority);
+  if ((rewrite.target ?? rewrite.uri ?? rewrite.uriRegex) === undefined)
+    return { target: undefined, authority };
   const target = rewrite.target ?? targetOf(rewrite, plan.matches, head);
-  return {
-    target: target === undefined ? undefined : bytesOf(target),
-    authority: rewrite.authority === undefined ? undefined : bytesOf(rewrite.authority),
-  };
+  return target === undefined ? undefined : { target: bytesOf(target), authority };
 }
 
 function targetOf(
-  rewrite: Rewrite,
+  { uri, uriRegex }: Rewrite,
   matches: readonly HttpMatch[],
   head: RequestHead,
 ): string | undefined {
-  const { uri, uriRegex } = rewrite;
-  if (uri === undefined && uriRegex === undefined) return undefined;
   const query = head.queryEnd > head.queryStart ? `?${head.query}` : "";
   const path =
     uriRegex === undefined
       ? replacePath(uri ?? "/", matches, head.path)
-      : rooted(rewritePath(uriRegex, head.path));
-  return asTarget(`${path}${query}`);
+      : rewritePath(uriRegex, head.path);
+  return path === undefined ? undefined : asTarget(`${rooted(path)}${query}`);
 }
 
 /**
