@@ -72,3 +72,14 @@ describe("keys", () => {
     expect(table.pick(5 + TABLE_SIZE, another, 1)).toBe(first);
   });
 });
+
+test("500 tables of the largest size take no memory each, and do not see each other's winners", () => {
+  const all = Int32Array.of(0, 1, 2);
+  const tables = Array.from({ length: 500 }, (_, i) => {
+    return new Rendezvous(equal([`a${i}`, `b${i}`, `c${i}`]), 2 ** 20);
+  });
+  const before = process.memoryUsage().rss;
+  for (const key of [5, 5 + 2 ** 18, 5])
+    for (const table of tables) expect(table.pick(key, all, 3)).toBe(table.pickOnce(key, all, 3));
+  expect(process.memoryUsage().rss - before).toBeLessThan(200 * 2 ** 20); // 2 GiB with a table each
+});

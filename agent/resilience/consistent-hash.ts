@@ -3,16 +3,17 @@
 // score for it. Removing an endpoint moves only its own keys, and a new one takes only its share.
 // Envoy's ring hash and Maglev also move some other keys.
 //
-// Winners are cached in a table of TABLE_SIZE entries, each computed on first use, so a pick's cost
-// is independent of the number of endpoints. The result depends only on the endpoints' ids and
-// weights, so all agents and threads agree without coordination.
+// A key maps to one entry of a table, and the winner is computed for that entry. The result depends
+// only on the endpoints' ids and weights, so all agents and threads agree without coordination.
+//
+// No table is stored. All tables of a thread share one cache of fixed size, so the number of
+// clusters, subsets and clients does not affect memory (ADR 102). A miss costs one score for each
+// endpoint, and gives the same result.
 
-/**
- * Default number of table entries, unless a rule asks for more. A table takes 64 KiB per cluster,
- * client identity and thread that picks by hash.
- */
+/** Default number of table entries, unless a rule asks for more. */
 export const TABLE_SIZE = 16_384;
-const UNKNOWN = -1;
+/** At 12 bytes each, 3 MiB per thread that picks by hash. */
+const CACHE_ENTRIES = 2 ** 18;
 const TWO_32 = 2 ** 32;
 
 export interface Candidate {
@@ -20,14 +21,19 @@ export interface Candidate {
   readonly weight: number;
 }
 
+/** A direct-mapped cache. A key is a table's offset plus the index of its entry, and 0 is no key. */
+let cache: { readonly keys: Float64Array; readonly winners: Int32Array } | undefined;
+/** Offsets are never reused. The smallest table gets 2 ** 39 of them, and the largest 2 ** 33. */
+let nextOffset = 1;
+
 export class Rendezvous {
   readonly #candidates: readonly Candidate[];
   /** Two hashes per id, so that one hash collision does not merge two endpoints. */
   readonly #first: Int32Array;
   readonly #second: Int32Array;
   readonly #isWeighted: boolean;
-  /** Allocated at the first pick. */
-  #table: Int32Array | undefined;
+  /** The cache key of the first entry. 0 until the next pick. */
+  #offset = 0;
   readonly #count: number;
 
   /** `tableSize` must be a power of two. */
@@ -39,9 +45,9 @@ export class Rendezvous {
     this.#isWeighted = candidates.some(({ weight }) => weight !== candidates[0]?.weight);
   }
 
-  /** Clears the cache. Call it when the set of available endpoints changes. */
+  /** Forgets cached winners. Call it when the set of available endpoints changes. */
   invalidate(): void {
-    this.#table?.fill(UNKNOWN);
+    this.#offset = 0;
   }
 
   /**
@@ -49,12 +55,17 @@ export class Rendezvous {
    * invalidate().
    */
   pick(hash: number, from: Int32Array, count: number): number {
-    this.#table ??= new Int32Array(this.#count).fill(UNKNOWN);
-    const index = hash & (this.#count - 1);
-    const known = this.#table[index] as number;
-    if (known !== UNKNOWN) return known;
+    cache ??= { keys: new Float64Array(CACHE_ENTRIES), winners: new Int32Array(CACHE_ENTRIES) };
+    if (this.#offset === 0) {
+      this.#offset = nextOffset;
+      nextOffset += this.#count;
+    }
+    const key = this.#offset + (hash & (this.#count - 1));
+    const slot = key & (CACHE_ENTRIES - 1);
+    if (cache.keys[slot] === key) return cache.winners[slot] as number;
     const found = this.pickOnce(hash, from, count);
-    this.#table[index] = found;
+    cache.keys[slot] = key;
+    cache.winners[slot] = found;
     return found;
   }
 

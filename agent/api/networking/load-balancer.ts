@@ -52,7 +52,7 @@ const httpCookie = fields(
 const hashTableSize = atLeast(0)
   .optional()
   .describe(
-    "Minimum number of hash table entries. The table has between 16384 and 1048576. The maximum uses 4 MiB per data thread and calling workload.",
+    "Minimum number of hash table entries. The table has between 16384 and 1048576. A larger table takes no memory, but its picks are cached less often.",
   );
 
 const consistentHash = fields(
