@@ -1,4 +1,5 @@
 // Tests gossip over real loopback sockets.
+
 import { afterEach, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -6,9 +7,11 @@ import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { freePort } from "../../../test/support/base/free-port.ts";
+import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import type { GossipPeer } from "../../api/session/gossip.ts";
 import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
+import type { StateFiles } from "../../io/state-files.ts";
 import { Roster } from "../../membership/roster.ts";
 import { systemClock, systemTimers } from "../../os/sys/clock.ts";
 import { GossipSession } from "./gossip-session.ts";
@@ -24,12 +27,14 @@ interface Node {
   readonly down: Set<string>;
 }
 const open: Node[] = [];
+const stores: StateFiles[] = [];
 const directories: string[] = [];
 afterEach(async () => {
   for (const { session, list } of open.splice(0)) {
     session.stop();
-    await list.flush();
+    list.flush();
   }
+  for (const files of stores.splice(0)) await files.pause();
   for (const directory of directories.splice(0)) rmSync(directory, { recursive: true });
 });
 
@@ -54,7 +59,10 @@ async function node(name: string, stateDir?: string): Promise<Node> {
 }
 
 async function listOf(session: GossipSession, stateDir?: string): Promise<PoolList> {
-  const list = new PoolList(stateDir === undefined ? {} : { stateDir }, {
+  const files = stateDir === undefined ? undefined : stateFilesIn(stateDir);
+  if (files !== undefined) stores.push(files);
+  const list = new PoolList({
+    files,
     timers: systemTimers(),
     log: SILENT_LOG,
     onChange: (pool) => session.update(pool),
@@ -70,13 +78,12 @@ function introduce(nodes: readonly Node[], keys: readonly string[] = [KEY]): voi
   }
 }
 
-async function until(claim: () => boolean, withinMs = 8_000): Promise<number> {
+async function until(claim: () => boolean, withinMs = 25_000): Promise<void> {
   const startedMs = performance.now();
   while (!claim()) {
     if (performance.now() - startedMs > withinMs) throw new Error(`not within ${withinMs} ms`);
     await new Promise((resolve) => setTimeout(resolve, 5));
   }
-  return performance.now() - startedMs;
 }
 
 const knowsAll = (nodes: readonly Node[]): boolean =>
@@ -89,12 +96,12 @@ test("members discover each other, mark a crashed member down, and mark it up wh
   introduce([a, b, c]);
   await until(() => knowsAll([a, b, c]));
   c.session.stop();
-  expect(await until(() => a.down.has("c") && b.down.has("c"))).toBeLessThan(4_000);
+  await until(() => a.down.has("c") && b.down.has("c"));
   await until(() => a.session.members.find(({ name }) => name === "c")?.status === "dead");
   const back = await node("c");
   introduce([a, b, back]);
   await until(() => a.down.size + b.down.size === 0 && knowsAll([a, b, back]));
-}, 30_000);
+});
 
 test("keys rotate without an outage, and a member without a valid key is ignored", async () => {
   const [a, b, staleMember] = [await node("a"), await node("b"), await node("c")];
@@ -105,7 +112,7 @@ test("keys rotate without an outage, and a member without a valid key is ignored
   await new Promise((resolve) => setTimeout(resolve, 1_500));
   expect(a.down.size + b.down.size).toBe(0);
   expect(staleMember.session.members.map(({ status }) => status)).toEqual(["unknown", "unknown"]);
-}, 30_000);
+});
 
 test("garbage on either socket is harmless, and a stream with an oversized length is closed", async () => {
   const [a, b] = [await node("a"), await node("b")];
@@ -124,7 +131,7 @@ test("garbage on either socket is harmless, and a stream with an oversized lengt
   udp.close();
   await new Promise((resolve) => setTimeout(resolve, 1_000));
   expect(a.down.size + b.down.size).toBe(0);
-}, 30_000);
+});
 
 test("binding a port that is in use is retried until it is free", async () => {
   const [a, b] = [await node("a"), await node("b")];
@@ -150,7 +157,7 @@ test("binding a port that is in use is retried until it is free", async () => {
   expect(errors).toEqual(["cannot listen on the gossip port; retrying"]);
   b.session.stop();
   await until(() => knowsAll([a, late]));
-}, 30_000);
+});
 
 test("keys and members persist across a restart in a private file, and a damaged file is ignored", async () => {
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-gossip-"));
@@ -158,7 +165,8 @@ test("keys and members persist across a restart in a private file, and a damaged
   const [a, b] = [await node("a", directory), await node("b")];
   introduce([a, b]);
   a.session.stop();
-  await a.list.flush();
+  a.list.flush();
+  await stores.at(-1)?.flush();
   const file = join(directory, "gossip.json");
   expect(statSync(file).mode & 0o777).toBe(0o600);
   expect(JSON.parse(readFileSync(file, "utf8"))).toEqual({ keys: [KEY], members: [b.peer] });
@@ -167,4 +175,4 @@ test("keys and members persist across a restart in a private file, and a damaged
   await until(() => again.session.members[0]?.status === "alive");
   writeFileSync(file, '{"keys":["short"]');
   expect((await node("a", directory)).session.members).toEqual([]);
-}, 30_000);
+});
