@@ -36,14 +36,13 @@ import { listenersAt, readListening } from "./reading/sockets.ts";
 import { readUnits } from "./reading/units.ts";
 
 /**
- * Timeout of each probe. The agent is queried first and the rest concurrently, so that everything
- * finishes within 3 s.
+ * Timeout for the agent and for local programs. They respond in well under a second, but a busy host
+ * must not be reported as a broken one.
  */
-const PROBE_TIMEOUT_MS = 2_000;
-const AGENT_MS = 800;
+const LOCAL_TIMEOUT_MS = 10_000;
+/** Timeout for a server, a gateway port or a resolver. It outlasts a dead agent's DNS capture. */
+const NETWORK_TIMEOUT_MS = 4_000;
 const SETTLE_MS = 800;
-/** Longer than the DNS capture lease of an agent that has just died. */
-const RESOLVER_MS = 1_700;
 const AGENT_LOG = "journalctl -u ironmesh-agent -n 50";
 
 export interface CheckGiven {
@@ -73,10 +72,10 @@ export async function readFacts(
   const [servers, names, firewall, units, callers, gateways, redirect, dryRun] = await Promise.all([
     readServers(known, token, nowMs),
     readNames(options, agent, programs.refuseHost),
-    probed(PROBE_TIMEOUT_MS, () => readFirewall(PROBE_TIMEOUT_MS)),
-    readUnits(PROBE_TIMEOUT_MS),
-    readCallers(processes, PROBE_TIMEOUT_MS),
-    readGateways(agent?.ok === true ? agent.value.snapshot : undefined, PROBE_TIMEOUT_MS),
+    probed(LOCAL_TIMEOUT_MS, () => readFirewall(LOCAL_TIMEOUT_MS)),
+    readUnits(LOCAL_TIMEOUT_MS),
+    readCallers(processes, LOCAL_TIMEOUT_MS),
+    readGateways(agent?.ok === true ? agent.value.snapshot : undefined, NETWORK_TIMEOUT_MS),
     isPlanned ? asRoot(() => settled(() => programs.redirect("status", options))) : undefined,
     isPlanned || options.redirect === "none"
       ? undefined
@@ -112,7 +111,7 @@ export async function readFacts(
 
 const late = (): Result<never, NotChecked> =>
   err({
-    why: `no answer within ${PROBE_TIMEOUT_MS} ms`,
+    why: `no answer within ${LOCAL_TIMEOUT_MS} ms`,
     hint: "run `meshctl check` again; if this persists, check this host's load",
   });
 
@@ -128,7 +127,7 @@ async function settled(probe: () => Promise<RedirectOutcome>): Promise<RedirectO
 }
 
 const asRoot = <T>(probe: () => Promise<T>): Promise<Probed<T>> | Probed<T> =>
-  isRoot() ? probed(PROBE_TIMEOUT_MS, async () => ok(await probe())) : err(AS_ROOT);
+  isRoot() ? probed(LOCAL_TIMEOUT_MS, async () => ok(await probe())) : err(AS_ROOT);
 
 /**
  * Turns a failure or timeout into a reported result, so that the other checks are still printed.
@@ -167,11 +166,11 @@ async function readAgent(
   const admin = new AdminClient(path);
   const silent = (): Probed<AgentFacts> =>
     err({
-      why: `${path} did not respond within ${AGENT_MS} ms`,
+      why: `${path} did not respond within ${LOCAL_TIMEOUT_MS} ms`,
       hint: "is the agent stuck? `systemctl restart ironmesh-agent`, and report its log",
     });
   const queried = queryAgent(admin, processes).catch(failed);
-  return within<Probed<AgentFacts> | undefined>(AGENT_MS, queried, silent);
+  return within<Probed<AgentFacts> | undefined>(LOCAL_TIMEOUT_MS, queried, silent);
 }
 
 async function queryAgent(
@@ -232,13 +231,13 @@ async function readServers(
   token: JoinToken | undefined,
   nowMs: () => number,
 ): Promise<readonly ServerFacts[]> {
-  const clock = { nowMs, timeoutMs: PROBE_TIMEOUT_MS };
+  const clock = { nowMs, timeoutMs: NETWORK_TIMEOUT_MS };
   const late = (url: string): ServerFacts => ({
     url,
-    outcome: { is: "unreachable", why: `no answer within ${PROBE_TIMEOUT_MS} ms` },
+    outcome: { is: "unreachable", why: `no answer within ${NETWORK_TIMEOUT_MS} ms` },
   });
   const probeServer = (url: string, roots: string, own: HostFiles["own"]): Promise<ServerFacts> =>
-    within(PROBE_TIMEOUT_MS, readServer({ url, roots, own }, clock), () => late(url));
+    within(NETWORK_TIMEOUT_MS, readServer({ url, roots, own }, clock), () => late(url));
   if (token === undefined) {
     const { servers = [], rootsPem = "", own } = files ?? {};
     // Without a root, no server can be verified. The fault is on this host, and the `trust` group
@@ -257,7 +256,7 @@ async function readServers(
       return { url, outcome: { is: "unreachable", why: error.message } };
     }
   };
-  return Promise.all(servers.map((url) => within(PROBE_TIMEOUT_MS, prove(url), () => late(url))));
+  return Promise.all(servers.map((url) => within(NETWORK_TIMEOUT_MS, prove(url), () => late(url))));
 }
 
 async function readNames(
@@ -274,7 +273,9 @@ async function readNames(
       ? undefined
       : resolveMeshName(resolver, service),
     service === undefined || !usesNssResolve() ? undefined : resolveByLibc(service),
-    ...resolvers.map((one) => queryResolver(one, { name: EXTERNAL_NAME, type: "NS" }, RESOLVER_MS)),
+    ...resolvers.map((one) =>
+      queryResolver(one, { name: EXTERNAL_NAME, type: "NS" }, NETWORK_TIMEOUT_MS),
+    ),
   ]);
   return {
     resolvers,
@@ -310,12 +311,12 @@ async function resolveMeshName(
   { names, vip4 }: MeshService,
 ): Promise<MeshLookup> {
   const [name = ""] = names;
-  const result = await queryResolver(resolver, { name, type: "A" }, RESOLVER_MS);
+  const result = await queryResolver(resolver, { name, type: "A" }, NETWORK_TIMEOUT_MS);
   return { name, expected: vip4, result };
 }
 
 /** Prefers a single-label name, because systemd-resolved does not send those to DNS by default. */
 async function resolveByLibc({ names, vip4 }: MeshService): Promise<MeshLookup> {
   const name = names.find((one) => !one.includes(".")) ?? names[0] ?? "";
-  return { name, expected: vip4, result: await queryLibc(name, RESOLVER_MS) };
+  return { name, expected: vip4, result: await queryLibc(name, NETWORK_TIMEOUT_MS) };
 }

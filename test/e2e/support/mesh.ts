@@ -25,8 +25,6 @@ import { RESOURCES } from "./resources.ts";
 export type Member = "a" | "b";
 const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
-const CHECK_RUNS_MAX = 3;
-const RAN_OUT_OF_TIME = /(no answer|did not respond) within \d+ ms/;
 
 export interface AccessLine {
   readonly method?: string;
@@ -246,16 +244,10 @@ export class Mesh {
     return this.hosts.run(host, command, { uid: UID.agent, capabilities: CAPABILITIES });
   }
 
-  /**
-   * Runs `meshctl check` as root on that host, with only the agent's paths as options. Retries if a
-   * probe times out on a busy machine. Returns the last run.
-   */
-  async check(host: Member) {
+  /** Runs `meshctl check` as root on that host, with only the agent's paths as options. */
+  check(host: Member) {
     const command = [...this.#meshctl, "check", "-o", "json", ...this.#filesOf(host)];
-    for (let runs = 1; ; runs++) {
-      const ran = await this.hosts.run(host, command, { uid: 0 });
-      if (runs === CHECK_RUNS_MAX || !RAN_OUT_OF_TIME.test(ran.stdout)) return ran;
-    }
+    return this.hosts.run(host, command, { uid: 0 }, 60_000);
   }
 
   /** `meshctl adopt` as that host's root. */
