@@ -73,7 +73,7 @@ export interface ConsulStoreDeps extends WatchDeps {
   /** Called with each position that this server reads or writes. */
   onPosition?(position: Position): void;
   /** Called after the last write. */
-  onClose?(): void;
+  onClose?(): Promise<void>;
 }
 
 /** The complete state of one head. */
@@ -168,7 +168,7 @@ export class ConsulState {
   async close(): Promise<void> {
     this.#stopWatching();
     await this.#serial.idle();
-    this.#deps.onClose?.();
+    await this.#deps.onClose?.();
     this.#deps.consul.close();
   }
 

@@ -2,17 +2,15 @@
 // read. The last seen position is recorded in the state directory, so that a restarted server
 // notices a Consul that lost its data or was restored.
 import { existsSync, readFileSync, statSync } from "node:fs";
+import { basename } from "node:path";
 import * as z from "zod";
-import { SeededRandom, type Timer } from "../../agent/base/clock.ts";
-import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import { SeededRandom } from "../../agent/base/clock.ts";
+import { StateFiles } from "../../agent/io/state-files.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { ConsulStore } from "./consul.ts";
 import { type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul-state.ts";
 import { consulNote, embeddedFile } from "./open-embedded.ts";
 import { type Position, type Store, StoreUnavailable } from "./store.ts";
-
-/** The longest delay before a position is recorded. Agents' receipts cover a crash within it. */
-const RECORD_DELAY_MS = 1_000;
 
 export interface ConsulAccess {
   /** `http://HOST:PORT` or `https://HOST:PORT`. */
@@ -49,7 +47,9 @@ export async function openConsulStore(
   const note = consulNote(stateDir);
   const consul = openConsulClient(options);
   const random = new SeededRandom(epoch ^ process.pid);
-  const recorder = new PositionRecorder(note, deps);
+  const files = new StateFiles(stateDir, deps);
+  const onPosition = ({ epoch, version }: Position): void =>
+    void files.store(basename(note), `${JSON.stringify({ epoch, version })}\n`);
   try {
     const store = await ConsulStore.open(
       {
@@ -65,54 +65,21 @@ export async function openConsulStore(
         ...deps,
         consul,
         random,
-        onPosition: (position) => recorder.record(position),
-        onClose: () => recorder.flush(),
+        onPosition,
+        onClose: () => files.pause(),
       },
     );
-    recorder.write();
+    await files.flush();
+    // After a migration, only this file keeps the server from returning to its embedded store.
+    if (options.first !== undefined && files.problem !== undefined) {
+      await store.close();
+      throw new Error(files.problem);
+    }
     return store;
   } catch (cause) {
-    recorder.cancel();
+    await files.pause();
     consul.close();
     throw cause;
-  }
-}
-
-/** Writes the latest position to a file, at most once in RECORD_DELAY_MS. */
-class PositionRecorder {
-  readonly #file: string;
-  readonly #deps: Pick<ConsulStoreDeps, "timers" | "log">;
-  #position: Position | undefined;
-  #timer: Timer | undefined;
-
-  constructor(file: string, deps: Pick<ConsulStoreDeps, "timers" | "log">) {
-    this.#file = file;
-    this.#deps = deps;
-  }
-
-  record({ epoch, version }: Position): void {
-    this.#position = { epoch, version };
-    this.#timer ??= this.#deps.timers.after(RECORD_DELAY_MS, () => this.flush());
-  }
-
-  /** Throws if the file cannot be written. */
-  write(): void {
-    this.cancel();
-    writeAtomicSync(this.#file, `${JSON.stringify(this.#position)}\n`);
-  }
-
-  /** Writes a pending position. After a failure, the next position is written instead. */
-  flush(): void {
-    try {
-      if (this.#timer !== undefined) this.write();
-    } catch (cause) {
-      this.#deps.log.warn("cannot record the position in Consul", { cause: String(cause) });
-    }
-  }
-
-  cancel(): void {
-    this.#timer?.cancel();
-    this.#timer = undefined;
   }
 }
 
