@@ -353,6 +353,7 @@ export class DataPlane implements ProxyContext {
     caller: Share = this.#callerOf(stream),
   ): MeshView | undefined {
     if (this.view === undefined) this.refuse(stream, "no_snapshot", { destination });
+    else if (stream.peerExpiry?.isExpired === true) this.refuse(stream, "expired", { destination });
     else if (!this.context.claimCapacity(caller))
       this.refuse(stream, "connection_limit", { destination });
     else return this.view;

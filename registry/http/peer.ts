@@ -45,6 +45,8 @@ export function peerOf(socket: TLSSocket): Peer {
   }
   const facts = plainFactsOf(certificate) ?? readCertificate(certificate.toString());
   if (facts?.identity === undefined) return { is: "refused", reason: "it names no SPIFFE ID" };
+  // The connection may be older than the certificate's end. Our CA ends no leaf after its issuer.
+  if (facts.notAfterMs <= Date.now()) return { is: "expired", chain: chainOf(certificate) };
   return { is: "verified", ...facts, identity: facts.identity };
 }
 

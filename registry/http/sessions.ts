@@ -87,16 +87,22 @@ export class Sessions {
       refuse(socket, 429, "too_many_requests", `too many sessions: retry in ${seconds} s`);
       return;
     }
-    if (peer.is === "verified") this.#deps.hub.noteCertificate(name, peer.notAfterMs);
+    const notAfterMs = peer.is === "verified" ? peer.notAfterMs : 0;
+    this.#deps.hub.noteCertificate(name, notAfterMs);
     if (socket.destroyed) return;
     const localAddress = socket.localAddress?.replace(/^::ffff:/, "");
     const ownAddresses = addressesIn(request.headers[ADDRESSES_HEADER]);
     this.#server.handleUpgrade(request, socket, head, (ws) =>
-      this.#serve(ws, socket, { host: name, remoteAddress, localAddress, ownAddresses }),
+      this.#serve(
+        ws,
+        socket,
+        { host: name, remoteAddress, localAddress, ownAddresses },
+        notAfterMs,
+      ),
     );
   }
 
-  #serve(ws: WebSocket, socket: TLSSocket, agent: AgentPeer): void {
+  #serve(ws: WebSocket, socket: TLSSocket, agent: AgentPeer, notAfterMs: number): void {
     const { host } = agent;
     const silentMs = silenceOf(ws, this.#deps.clock);
     const session = this.#deps.hub.connect(
@@ -108,14 +114,21 @@ export class Sessions {
       return;
     }
     const stopPinging = keepAlive(ws, this.#deps.timers, silentMs);
+    // TLS checks dates by the real clock too. A peer that sends none of these frames is dropped.
+    const closeIfExpired = (): boolean => {
+      if (Date.now() < notAfterMs) return false;
+      session.close(1008, "the certificate of this session has expired");
+      return true;
+    };
     const isTooMuch = (bytes: number): boolean => {
       if (this.#deps.limits.sessionMessage(host, agent.remoteAddress, bytes) === 0) return false;
       session.close(1008, "the agent exceeded its message rate limit");
       return true;
     };
-    ws.on("ping", () => void isTooMuch(0));
+    ws.on("ping", () => void (closeIfExpired() || isTooMuch(0)));
+    ws.on("pong", closeIfExpired);
     ws.on("message", (data: Buffer, isBinary) => {
-      if (isTooMuch(data.length)) return;
+      if (closeIfExpired() || isTooMuch(data.length)) return;
       if (isBinary) session.close(1003, "messages are text");
       else this.#receive(session, data);
     });

@@ -1,11 +1,14 @@
 // Tests hosts that return after their certificates have expired, against a real config server.
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
 import type { CertificateResponse } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
+import { serverTls } from "../../agent/control/client/server-tls.ts";
+import { WebSocketTransport } from "../../agent/control/session/websocket-transport.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import {
@@ -216,4 +219,35 @@ test("with --return-grace 0s, an expired certificate renews nothing", async () =
   await serve({ returnGraceMs: 0 });
   aheadMs = HOSTS_FIRST_MS;
   expect(await renew(await certificateOf(VM1, 1.1), VM1)).toMatchObject({ status: 401 });
+});
+
+test("the server closes a session once the host's certificate has ended", async () => {
+  await withMembers("vm1");
+  await serve();
+  const agent = new TestAgent(registry, await certificateOf(VM1, 0));
+  await agent.opened();
+  const now = spyOn(Date, "now").mockReturnValue(Date.now() + 2 * DAY_MS);
+  agent.hello("vm1");
+  await once(agent.socket, "close").finally(() => now.mockRestore());
+  expect(agent.closed?.reason).toContain("expired");
+});
+
+test("an agent's transport reports when the first certificate of its session ends", async () => {
+  await withMembers("vm1");
+  await serve();
+  const hoursLeft = async (ageDays: number): Promise<number> => {
+    const { cert, key } = await certificateOf(VM1, ageDays);
+    const trust = { trustDomain: TRUST_DOMAIN, roots: registry.trustBundle };
+    const tls = () => serverTls(trust, { certificates: [cert], keyPem: key });
+    const opened = Promise.withResolvers<number>();
+    const events = { onOpen: opened.resolve, onClose: opened.reject, onText() {}, onPong() {} };
+    const transport = new WebSocketTransport({ tls, hostAddresses: () => [] });
+    const connection = transport.connect(registry.url, events);
+    const notAfterMs = await opened.promise.finally(() => connection.close());
+    return Math.round((notAfterMs - Date.now()) / 3_600_000);
+  };
+  expect(await hoursLeft(0.5)).toBe(12);
+  await registry.close();
+  await serve({ certificateLifetimeMs: 2 * 3_600_000 });
+  expect(await hoursLeft(0.5)).toBe(2);
 });

@@ -125,7 +125,7 @@ export class Link implements Connection {
       return;
     }
     this.#session = session;
-    this.#down(() => this.#events.onOpen());
+    this.#down(() => this.#events.onOpen(Number.POSITIVE_INFINITY));
   }
 
   #lose(reason: string): void {

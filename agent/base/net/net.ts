@@ -1,6 +1,7 @@
 // Stream interfaces between the data path and the kernel. Streams have no buffers, and events
 // allocate nothing. agent/os implements them on epoll and the runtime's TLS.
 // test/support/network/memory-network.ts implements them in memory, on virtual time.
+import type { PeerExpiry } from "./peer-expiry.ts";
 import type { TlsFacts } from "./tls-settings.ts";
 
 /**
@@ -130,6 +131,8 @@ export interface Stream {
   readonly localEnd?: string | undefined;
   /** Mesh streams only. */
   readonly mesh: MeshPeer | undefined;
+  /** Set if the peer of the underlying connection was authenticated by a certificate. */
+  readonly peerExpiry?: PeerExpiry | undefined;
   /** Set if a gateway terminates the client's TLS. Computed on demand. */
   readonly tls?: TlsFacts | undefined;
 }

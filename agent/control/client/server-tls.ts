@@ -18,7 +18,10 @@ export interface ServerTlsOptions {
   readonly key?: string;
   readonly minVersion: "TLSv1.3";
   readonly rejectUnauthorized: true;
-  checkServerIdentity(host: string, certificate: { subjectaltname?: string }): Error | undefined;
+  checkServerIdentity(
+    host: string,
+    certificate: { subjectaltname?: string; valid_to?: string },
+  ): Error | undefined;
 }
 
 export function serverTls(trust: TrustRoots, own: OwnCertificate | undefined): ServerTlsOptions {

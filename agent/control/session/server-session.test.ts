@@ -136,7 +136,7 @@ beforeEach(() => {
 });
 
 test("a session sends a hello with its capabilities, and acks an accepted version", async () => {
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   await world.receiveUnits([MESH]);
   await world.receiveDelta(4, [MESH.hash]);
   expect(world.last.sent).toEqual([
@@ -154,7 +154,7 @@ test("a session sends a hello with its capabilities, and acks an accepted versio
   ]);
   world.last.events.onClose("cut");
   world.clock.pass(RECONNECT_BASE_MS);
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   expect(world.last.sent[0]).toMatchObject({ epoch: 1, version: 4, chunks: chunksOf([MESH.hash]) });
 });
 
@@ -165,7 +165,7 @@ test("the debug log has each message of the server, and each version with its co
     world.clock.pass(7);
     return accept(...version);
   };
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   await world.receiveUnits([MESH]);
   await world.receiveDelta(4, [MESH.hash]);
   await world.receiveDelta(5, []);
@@ -181,7 +181,7 @@ test("the debug log has each message of the server, and each version with its co
 });
 
 test("units of a rejected version are not kept", async () => {
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   // A version without the mesh settings is rejected, regardless of its other units.
   await world.receiveUnits([unitOf({ is: "quota" })]);
   await world.receiveDelta(4, [unitOf({ is: "quota" }).hash]);
@@ -192,7 +192,7 @@ test("units of a rejected version are not kept", async () => {
 });
 
 test("a manifest with a bad signature closes the connection and changes nothing", async () => {
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   world.isSigned = false;
   await world.receiveUnits([MESH]);
   await world.receiveDelta(4, [MESH.hash]);
@@ -205,7 +205,7 @@ test("a manifest with a bad signature closes the connection and changes nothing"
 });
 
 test("a decision query gets a reply with its request id, even if the lookup fails", async () => {
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   expect(world.last.sent[0]).toMatchObject({ type: "hello", features: [SESSION_PROTOCOL] });
   await world.receive({ type: "decision", requestId: 7, id: "3h7k2q-0a1b2-c" });
   await world.receive({ type: "decision", requestId: 8, id: "bug" });
@@ -222,7 +222,7 @@ test("a decision query gets a reply with its request id, even if the lookup fail
 });
 
 test("a silent server is dropped within 3 s, and one that replies to pings is kept", () => {
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   for (let second = 0; second < 60; second++) {
     world.clock.pass(1_000);
     world.last.events.onPong();
@@ -235,7 +235,7 @@ test("a silent server is dropped within 3 s, and one that replies to pings is ke
 
 test("after a stall the agent reads the pending pong before it drops the server", () => {
   const { last } = world;
-  last.events.onOpen();
+  last.events.onOpen(Number.POSITIVE_INFINITY);
   world.clock.pass(1_000); // A ping is sent.
   world.clock.stall(5_000);
   last.events.onPong();
@@ -248,7 +248,7 @@ test("after a stall the agent reads the pending pong before it drops the server"
 
 test("after a stall, other overdue timers do not shorten the wait for the pong", () => {
   const { last, clock } = world;
-  last.events.onOpen();
+  last.events.onOpen(Number.POSITIVE_INFINITY);
   clock.pass(1_000);
   // A task with slack shares the wake-up of any other timer (agent/os/sys/clock.ts).
   const after = clock.after.bind(clock);
@@ -286,7 +286,7 @@ test("reconnects rotate through the servers with bounded exponential backoff", (
 });
 
 test("a stopped session does not reconnect", async () => {
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   world.session.stop();
   expect(world.last.isClosed).toBe(true);
   await world.receiveUnits([MESH]);
@@ -312,7 +312,7 @@ test("oversized messages, unknown types and malformed packs are rejected", () =>
 });
 
 test("an agent rejected as a clone warns with a hint, retries slowly, and clears the warning once served", async () => {
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   const closed = { code: CLONE_CLOSE_CODE, text: cloneReason("10.0.0.7") };
   world.last.events.onClose("closed", closed);
   expect(world.session.warning).toMatchObject({
@@ -324,8 +324,25 @@ test("an agent rejected as a clone warns with a hint, retries slowly, and clears
   world.clock.pass(RECONNECT_MAX_MS - 1);
   expect(world.dialled).toHaveLength(length);
   world.clock.pass(1);
-  world.last.events.onOpen();
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
   expect(world.session.warning).toBeDefined();
   await world.receiveUnits([MESH]);
   expect(world.session.warning).toBeUndefined();
+});
+
+test("a session is replaced before a certificate of its connection ends, without an error", () => {
+  const { clock, dialled, session } = new World();
+  session.start();
+  dialled[0]?.events.onOpen(clock.wallMs() + 100_000);
+  const pass = (seconds: number): void => {
+    for (let i = 0; i < seconds && dialled.length === 1; i++) {
+      dialled[0]?.events.onPong();
+      clock.pass(1_000);
+    }
+  };
+  pass(74);
+  expect(dialled).toHaveLength(1);
+  pass(23);
+  expect(dialled.map(({ isClosed }) => isClosed)).toEqual([true, false]);
+  expect(session.status.lastError).toBeUndefined();
 });

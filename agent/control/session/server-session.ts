@@ -44,8 +44,11 @@ export interface Connection {
   close(): void;
 }
 export interface ConnectionEvents {
-  /** The server's certificate and SPIFFE ID have been verified. */
-  onOpen(): void;
+  /**
+   * The server's certificate and SPIFFE ID have been verified. `notAfterMs` is the wall time at
+   * which the first of the connection's two certificates ends.
+   */
+  onOpen(notAfterMs: number): void;
   onText(text: string): void;
   onPong(): void;
   /**
@@ -123,6 +126,8 @@ export interface SessionStatus {
 interface Attempt {
   connection: Connection | undefined;
   receivedAtMs: number;
+  /** When to reconnect, because a certificate of this connection ends (monotonic clock). */
+  replaceAtMs: number;
   readonly queue: Serial;
 }
 
@@ -189,6 +194,7 @@ export class ServerSession {
     const attempt: Attempt = {
       connection: undefined,
       receivedAtMs: nowMs,
+      replaceAtMs: Number.POSITIVE_INFINITY,
       queue: new Serial(),
     };
     this.#attempt = attempt;
@@ -198,7 +204,13 @@ export class ServerSession {
       this.#fail(attempt, `no answer within ${connectTimeoutMs} ms`),
     );
     attempt.connection = this.#deps.transport.connect(server, {
-      onOpen: () => this.#sendHello(attempt),
+      onOpen: (notAfterMs) => {
+        const { clock, random } = this.#deps;
+        // At random, because all agents see the same certificate of the server.
+        const share = 0.75 + 0.2 * random.unit();
+        attempt.replaceAtMs = clock.nowMs() + (notAfterMs - clock.wallMs()) * share;
+        this.#sendHello(attempt);
+      },
       onText: (text) => this.#onText(attempt, text),
       onPong: () => {
         attempt.receivedAtMs = this.#deps.clock.nowMs();
@@ -240,6 +252,10 @@ export class ServerSession {
     const dueMs = this.#deps.clock.nowMs() + afterMs;
     const ping = (): void => {
       if (this.#attempt !== attempt) return;
+      if (this.#deps.clock.nowMs() >= attempt.replaceAtMs) {
+        this.reconnect();
+        return;
+      }
       // Time in which this thread was blocked (by a compile, for example) does not count against
       // the server.
       const lateMs = Math.max(0, this.#deps.clock.nowMs() - dueMs);

@@ -57,10 +57,16 @@ export class WebSocketTransport implements Transport {
     // expects an Error or undefined.
     const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX).join(",");
     const headers = { [ADDRESSES_HEADER]: addresses };
-    const options = { ...this.#deps.tls(), ...bounds, headers } as unknown as ClientOptions;
+    const tls = this.#deps.tls();
+    let notAfterMs = endOf(tls.cert);
+    const checkServerIdentity: ServerTlsOptions["checkServerIdentity"] = (host, certificate) => {
+      notAfterMs = Math.min(notAfterMs, Date.parse(certificate.valid_to ?? ""));
+      return tls.checkServerIdentity(host, certificate);
+    };
+    const options = { ...tls, checkServerIdentity, ...bounds, headers } as unknown as ClientOptions;
     const socket = new WebSocket(url, options);
     let reason = "";
-    socket.on("open", () => events.onOpen());
+    socket.on("open", () => events.onOpen(notAfterMs));
     socket.on("pong", () => events.onPong());
     socket.on("message", (data: Buffer, isBinary: boolean) => {
       if (isBinary) socket.close(1003, "text only");
@@ -76,4 +82,11 @@ export class WebSocketTransport implements Transport {
     });
     return socket;
   }
+}
+
+/** The end of a PEM chain's leaf, in wall time. Our CA ends no leaf after its issuer. */
+function endOf(chain: string | undefined): number {
+  if (chain === undefined) return Number.POSITIVE_INFINITY;
+  const { X509Certificate } = process.getBuiltinModule("node:crypto");
+  return Date.parse(new X509Certificate(chain).validTo);
 }

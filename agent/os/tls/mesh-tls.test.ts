@@ -7,6 +7,7 @@ import {
   type TestCa,
   type TestLeaf,
   testCa,
+  testIntermediate,
   testLeaf,
 } from "../../../test/support/security/test-pki.ts";
 import { MESH_ALPN_OPAQUE, MESH_ALPN_STREAMS, MESH_ALPNS } from "../../api/session/mesh-wire.ts";
@@ -409,6 +410,27 @@ describe("a second connection to the same target", () => {
     const { wallMs } = loop;
     loop.wallMs = () => Date.now() + lifetimeMs;
     try {
+      await dialBy(mesh, server.port, { as: A });
+      await until(() => server.refused.length > 0);
+    } finally {
+      loop.wallMs = wallMs;
+    }
+    expect([server.refused, server.accepted.length]).toEqual([["expired"], 1]);
+    server.stop();
+  });
+
+  test("is rejected once an intermediate has expired, which also ends the first connection's validity", async () => {
+    const server = serve();
+    const issuer = await testIntermediate(root, 60_000);
+    const leaf = await testLeaf(issuer, [A]);
+    const mesh = client({ ...leaf, certificates: [...leaf.certificates, issuer.pem] });
+    const { stream } = await dialBy(mesh, server.port, { as: A });
+    const areExpired = () => [server.accepted[0], stream].map((one) => one?.peerExpiry?.isExpired);
+    expect(areExpired()).toEqual([false, false]);
+    const { wallMs } = loop;
+    loop.wallMs = () => Date.now() + 60_000;
+    try {
+      expect(areExpired()).toEqual([true, false]);
       await dialBy(mesh, server.port, { as: A });
       await until(() => server.refused.length > 0);
     } finally {

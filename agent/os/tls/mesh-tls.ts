@@ -18,6 +18,7 @@ import type { Loop } from "../loop/loop.ts";
 import { connectTcp } from "../loop/socket.ts";
 import { OwnSources } from "../tcp/source-address.ts";
 import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
+import { ChainExpiries } from "./chain-expiry.ts";
 import { DialQueue } from "./dial-queue.ts";
 import { chainRefusal, onlyUri } from "./mesh-certificate.ts";
 import { MeshSessions, SESSIONS_MAX } from "./session-cache.ts";
@@ -99,6 +100,7 @@ export class MeshTls {
   readonly #handshakeQueue: HandshakeQueue;
   readonly #dialQueue: DialQueue;
   readonly #sources: OwnSources;
+  readonly #expiries: ChainExpiries;
   /** Incremented when the keys change, which invalidates all sessions. */
   #generation = 0;
 
@@ -115,6 +117,7 @@ export class MeshTls {
     this.#runtime = tlsRuntime(loop);
     this.#handshakeQueue = handshakeQueueOf(loop);
     this.#dialQueue = new DialQueue(loop);
+    this.#expiries = new ChainExpiries(loop);
     this.#sources = new OwnSources(loop);
     this.#view = Buffer.from(loop.arena.buffer);
     this.#alpns = alpns;
@@ -267,19 +270,17 @@ export class MeshTls {
     if (nameless !== undefined) return nameless;
     if (typeof alpn !== "string" || !this.#alpns.includes(alpn)) return "no_alpn";
     if (certificate === undefined) return "no_certificate";
-    if (this.#isExpired(certificate)) return "expired";
+    if (this.#isExpired(socket, certificate)) return "expired";
     const identity = onlyUri(certificate.subjectAltName);
     if (identity === undefined) return "not_spiffe";
     const as = serverName === "" ? fallback : acceptor.identityFor(serverName);
     return { identity, serverName, alpn, as, at: socket.data.localAddress };
   }
 
-  /**
-   * A resumed session presents its original certificate, and the runtime does not check the dates
-   * again.
-   */
-  #isExpired({ validTo }: PeerCertificate): boolean {
-    return !(Date.parse(validTo) > this.#loop.wallMs());
+  /** Also sets the stream's `peerExpiry`. */
+  #isExpired(socket: RawSocket, certificate: PeerCertificate): boolean {
+    socket.data.peerExpiry = this.#expiries.of(socket, certificate);
+    return socket.data.peerExpiry.isExpired;
   }
 
   dial(target: MeshTarget, handler: StreamHandler): Stream {
@@ -401,7 +402,7 @@ export class MeshTls {
     if (alpn !== target.alpn) return "no_alpn";
     const certificate = socket.getPeerX509Certificate();
     if (certificate === undefined) return "no_certificate";
-    if (this.#isExpired(certificate)) return "expired";
+    if (this.#isExpired(socket, certificate)) return "expired";
     const identity = onlyUri(certificate.subjectAltName);
     if (identity === undefined) return "not_spiffe";
     if (!target.peers.includes(identity)) return "wrong_identity";

@@ -18,6 +18,7 @@ import { MSG_NOSIGNAL } from "../sys/libc.ts";
 import type { OwnSources } from "../tcp/source-address.ts";
 import { TcpStream } from "../tcp/tcp.ts";
 import { type HandshakeQueue, handshakeQueueOf } from "./accept-queue.ts";
+import { ChainExpiries } from "./chain-expiry.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
@@ -29,6 +30,7 @@ export type TlsOriginationTarget = PlainTarget & { readonly tls: TlsOrigination 
 
 export class TlsOriginator {
   readonly #loop: Loop;
+  readonly #expiries: ChainExpiries;
   readonly #runtime: TlsRuntime;
   readonly #files: TlsFiles;
   readonly #handshakeQueue: HandshakeQueue;
@@ -38,6 +40,7 @@ export class TlsOriginator {
 
   constructor(loop: Loop, sources: OwnSources, log: Log, credentialDirs: readonly string[]) {
     this.#loop = loop;
+    this.#expiries = new ChainExpiries(loop);
     this.#runtime = tlsRuntime(loop);
     this.#files = new TlsFiles(loop, log, credentialDirs);
     this.#handshakeQueue = handshakeQueueOf(loop);
@@ -146,6 +149,8 @@ export class TlsOriginator {
         stream.failDial(refusal);
         return;
       }
+      const verified = target.tls.skipsVerification ? undefined : socket.getPeerX509Certificate();
+      stream.peerExpiry = verified && this.#expiries.of(socket, verified);
       stream.setOpen();
       stream.handler.onOpen(stream);
     },

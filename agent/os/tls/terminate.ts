@@ -12,6 +12,7 @@ import { setOption } from "../loop/socket.ts";
 import { SOL_TCP, TCP_QUICKACK } from "../sys/libc.ts";
 import type { TcpStream } from "../tcp/tcp.ts";
 import { handshakeQueueOf } from "./accept-queue.ts";
+import { ChainExpiries } from "./chain-expiry.ts";
 import { describeCertificate } from "./client-certificate.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
@@ -40,6 +41,7 @@ export class GatewayTls {
   readonly #loop: Loop;
   readonly #files: TlsFiles;
   readonly #view: Buffer;
+  readonly #expiries: ChainExpiries;
   /** Handshakes in progress, by address. */
   readonly #unverified = new FairSet<TlsStream>(HANDSHAKES_MAX);
   readonly #waiting = new WeakMap<
@@ -49,6 +51,7 @@ export class GatewayTls {
 
   constructor(loop: Loop, log: Log, credentialDirs: readonly string[]) {
     this.#loop = loop;
+    this.#expiries = new ChainExpiries(loop);
     this.#files = new TlsFiles(loop, log, credentialDirs);
     this.#view = Buffer.from(loop.arena.buffer);
   }
@@ -117,6 +120,13 @@ export class GatewayTls {
     waiting?.client.refused(reason);
   }
 
+  /** Also sets the stream's `peerExpiry`. */
+  #expiryRefusal(socket: RawSocket, settings: ClientCertSettings): "expired" | undefined {
+    const certificate = settings.skipsVerification ? undefined : socket.getPeerX509Certificate();
+    socket.data.peerExpiry = certificate && this.#expiries.of(socket, certificate);
+    return socket.data.peerExpiry?.isExpired === true ? "expired" : undefined;
+  }
+
   readonly #handlers = {
     ...HANDLERS,
     open: (socket: RawSocket): void => socket.data.opened(socket),
@@ -126,7 +136,9 @@ export class GatewayTls {
       if (waiting === undefined) return; // a repeated handshake event
       const { clients } = waiting.settings;
       const certificate = clients && certificateOf(socket);
-      const refusal = clients && clientRefusal(certificate, error, clients);
+      const refusal =
+        clients &&
+        (clientRefusal(certificate, error, clients) ?? this.#expiryRefusal(socket, clients));
       if (refusal !== undefined) {
         this.#refuse(stream, refusal);
         return;
@@ -154,10 +166,6 @@ function clientRefusal(
   if (certificate === undefined) return settings.isRequired ? "no_certificate" : undefined;
   const refusal = chainRefusal(error);
   if (refusal !== undefined && !settings.skipsVerification) return refusal;
-  // A session can be resumed for days, and the runtime does not check its original certificate
-  // again.
-  const isExpired = Date.parse(certificate.validTo) <= Date.now();
-  if (isExpired && !settings.skipsVerification) return "expired";
   const { names, hashes, keys } = settings;
   const own = namesIn(certificate).map((name) => name.replace(/^[^:]+:/, ""));
   if (names !== undefined && !names.some((name) => own.includes(name))) return "wrong_name";

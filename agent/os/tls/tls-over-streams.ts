@@ -444,6 +444,9 @@ class StreamSocket implements RawSocket {
   getPeerX509Certificate(): PeerCertificate | undefined {
     return this.#tls && certificateOf(this.#tls);
   }
+  getPeerCertificate(): ReturnType<RawSocket["getPeerCertificate"]> {
+    return this.#tls?.getPeerCertificate(true);
+  }
   isSessionReused(): boolean {
     return this.#tls?.isSessionReused() ?? false;
   }

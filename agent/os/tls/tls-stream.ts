@@ -10,6 +10,7 @@ import type {
   StreamHandler,
 } from "../../base/net/net.ts";
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
+import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { TlsFacts } from "../../base/net/tls-settings.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
 import { unackedBytes } from "../loop/shared-socket.ts";
@@ -24,9 +25,15 @@ export interface PeerCertificate {
   readonly raw: Uint8Array;
   /** Text that Date.parse understands. */
   readonly validTo: string;
+  readonly fingerprint256: string;
   /** Returns the certificate's name that matches `name`, if any. */
   checkHost?(name: string, options: { readonly subject: "never" }): string | undefined;
   checkIP?(address: string): string | undefined;
+}
+
+export interface ChainCertificate {
+  readonly valid_to: string;
+  readonly issuerCertificate?: ChainCertificate;
 }
 
 /** The part of the runtime's socket API that we use. */
@@ -45,6 +52,8 @@ export interface RawSocket {
   getServername?(): string | undefined;
   exportKeyingMaterial(bytes: number, label: string): Uint8Array;
   getPeerX509Certificate(): PeerCertificate | undefined;
+  /** Returns the whole chain. The argument is the opposite of node:tls's `detailed`. */
+  getPeerCertificate(isAbbreviated: false): ChainCertificate | undefined;
   getCipher(): { readonly name: string };
   getTLSVersion(): string;
   isSessionReused(): boolean;
@@ -66,6 +75,7 @@ const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 export class TlsStream implements Stream, Watched {
   handler: StreamHandler;
   mesh: MeshPeer | undefined;
+  peerExpiry: PeerExpiry | undefined;
   peerAddress = "";
   peerPort = 0;
   /** Undefined for an accepted stream, and after the peer's first byte. */

@@ -103,7 +103,7 @@ export class ClientConnection extends Http2Connection {
     const id = last === 0 ? 1 : last + 2;
     this.history.began(id);
     this.vconns.set(id, vconn);
-    if (id >= STREAM_ID_MAX - 1) this.#retire();
+    if (id >= STREAM_ID_MAX - 1) this.retire();
     return id;
   }
 
@@ -157,7 +157,7 @@ export class ClientConnection extends Http2Connection {
    * elsewhere (RFC 9113 6.8).
    */
   protected override onGoaway(last: number): void {
-    this.#retire();
+    this.retire();
     for (const id of this.vconns.ids()) {
       if (id <= last) continue;
       const vconn = this.vconns.get(id);
@@ -168,7 +168,8 @@ export class ClientConnection extends Http2Connection {
     this.emptied();
   }
 
-  #retire(): void {
+  /** Opens no more streams. */
+  retire(): void {
     if (this.isRetiring) return;
     this.isRetiring = true;
     this.#events.onRetired(this);

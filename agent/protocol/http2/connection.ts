@@ -85,6 +85,9 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   get tls(): TlsFacts | undefined {
     return this.stream?.tls;
   }
+  get peerExpiry(): Stream["peerExpiry"] {
+    return this.stream?.peerExpiry;
+  }
   get localEnd(): string | undefined {
     return this.stream?.localEnd;
   }

@@ -41,6 +41,7 @@ export interface ParentConnection
   extends ReceivingConnection,
     Pick<Stream, "peerAddress" | "peerPort"> {
   readonly tls: Stream["tls"];
+  readonly peerExpiry: Stream["peerExpiry"];
   readonly localEnd: string | undefined;
   readonly isServer: boolean;
   readonly isRetiring: boolean;
@@ -98,6 +99,9 @@ export abstract class VirtualConnection implements Stream {
   }
   get tls(): TlsFacts | undefined {
     return this.wire.tls;
+  }
+  get peerExpiry(): Stream["peerExpiry"] {
+    return this.wire.peerExpiry;
   }
   get localEnd(): string | undefined {
     return this.wire.localEnd;

@@ -55,7 +55,8 @@ export class ConnectCheckServer extends ErrorBoundary implements OpenConnection 
   protected override received(_: Stream, _bytes: Uint8Array, start: number, end: number): void {
     this.context.markActive(this);
     this.#received += end - start;
-    if (this.#received - this.#replied > PENDING_QUERIES_MAX) this.cut();
+    const isExpired = this.#stream.peerExpiry?.isExpired === true; // the peer redials and retries
+    if (isExpired || this.#received - this.#replied > PENDING_QUERIES_MAX) this.cut();
     else this.#scheduleProbe();
   }
 

@@ -50,7 +50,8 @@ export interface OpenConnection {
    */
   hostsChanged?(): void;
   /**
-   * Closes the connection if its idle timeout has expired; otherwise returns the expiry time.
+   * Closes an idle connection at its timeout, or before its peer's certificate ends. Otherwise
+   * returns the time for that.
    * Infinity: it has its own timer.
    */
   endIdle(nowMs: number): number;
@@ -88,6 +89,12 @@ export class OpenConnections {
     this.#connections.push(connection);
     this.#callers.push(caller);
     if (this.#idleScan.slot < 0) this.#idleScan.set(this.#now() + this.#idleTimeoutMs);
+  }
+
+  /** Calls endIdle() after `ms` at the latest, but spends no more than one scan a second on that. */
+  scanWithin(ms: number): void {
+    const atMs = this.#now() + Math.max(1_000, ms);
+    if (atMs < this.#idleScan.atMs) this.#idleScan.set(atMs);
   }
 
   /** Returns undefined if the connection is not registered. */

@@ -210,7 +210,7 @@ export class Attempts implements Waiter {
     const own = this.#wantsNewConnection
       ? undefined
       : loggedIn.take(this.#exchange.connection, cluster);
-    if (own !== undefined) {
+    if (own !== undefined && !own.closeIfExpiring()) {
       this.#exchange.isLogin = true;
       this.target = own.target;
       this.#reuse(own);

@@ -60,6 +60,7 @@ export class HttpConnection
     const isResumed = context.resumed.delete(stream);
     if (isResumed) this.#requests = 1;
     context.admit(this, stream.wireProtocol === undefined && !isResumed); // an HTTP/2 request head is complete on arrival, so it is never silent
+    if (stream.peerExpiry !== undefined) context.open.scanWithin(stream.peerExpiry.leftMs);
     stream.handler = this;
   }
 
@@ -179,7 +180,7 @@ export class HttpConnection
       if (stop < 0) return end;
     }
     this.#state = body.isDone ? "responding" : "body";
-    const decision = this.#handler.decide(head, exchange.paused?.decision, this.#stream);
+    const decision = this.#decisionFor(head, exchange);
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
       exchange.trace = this.context.tracer?.begin(tracing, head, this.#activeMs - exchange.startMs);
@@ -196,6 +197,12 @@ export class HttpConnection
       exchange.forward(decision, head, fields, bytes, headEnd, stop, end, limit);
     }
     return stop;
+  }
+
+  #decisionFor(head: RequestHead, exchange: Exchange): ReturnType<RequestHandler["decide"]> {
+    if (this.#stream.peerExpiry?.isExpired === true)
+      return localReply(FAILURES.certificate_expired);
+    return this.#handler.decide(head, exchange.paused?.decision, this.#stream);
   }
 
   /**
@@ -305,7 +312,12 @@ export class HttpConnection
   get closesAfterThis(): boolean {
     const most = this.context.config.requestsPerConnectionMax;
     const isLast = this.#hasEnded || this.context.isDraining || this.#state === "body";
-    return isLast || this.#handler.isObsolete === true || (most > 0 && this.#requests >= most);
+    return isLast || this.#isObsolete || (most > 0 && this.#requests >= most);
+  }
+
+  /** True if the client should reconnect, because a new connection would be served differently. */
+  get #isObsolete(): boolean {
+    return this.#handler.isObsolete === true || this.#stream.peerExpiry?.isExpiring === true;
   }
 
   get from(): Stream {
@@ -443,8 +455,9 @@ export class HttpConnection
   endIdle(nowMs: number): number {
     const isIdle = this.#exchange === undefined && this.#state !== "paused";
     const sinceMs = isIdle ? this.#activeMs : nowMs;
-    const dueMs = sinceMs + this.context.config.idleTimeoutMs;
-    if (dueMs > nowMs) return dueMs;
+    const expiringMs = nowMs + (this.#stream.peerExpiry?.leftMs ?? Number.POSITIVE_INFINITY);
+    const dueMs = Math.min(sinceMs + this.context.config.idleTimeoutMs, expiringMs);
+    if (dueMs > nowMs || !isIdle) return dueMs;
     this.runProtected(() => this.#closeGracefully());
     return Number.POSITIVE_INFINITY;
   }

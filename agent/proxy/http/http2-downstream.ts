@@ -45,12 +45,14 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
     this.#activeMs = context.nowMs();
     context.admit(this);
     this.#connection = make(this);
+    if (stream.peerExpiry !== undefined) context.open.scanWithin(stream.peerExpiry.leftMs);
     this.#await();
   }
 
   // ---- connection events
 
   onVirtualConnection(vconn: Stream): boolean {
+    if (vconn.peerExpiry?.isExpired === true) return false;
     this.#context.markActive(this);
     const caller = this.#context.open.callerOf(this);
     if (caller === undefined || !this.#context.claimCapacity(caller)) return false;
@@ -61,7 +63,8 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   onActive(): void {
     this.#activeMs = this.#context.nowMs();
     this.#await();
-    if (this.#context.isDraining) this.#connection.retire();
+    if (this.#context.isDraining || this.#connection.peerExpiry?.isExpiring === true)
+      this.#connection.retire();
   }
 
   onOver(left: LeftStream | undefined): void {
@@ -92,6 +95,12 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   }
 
   endIdle(nowMs: number): number {
+    const leftMs = this.#connection.peerExpiry?.leftMs ?? NEVER;
+    if (leftMs <= 0) this.#connection.retire();
+    return Math.min(this.#endIdle(nowMs), leftMs > 0 ? nowMs + leftMs : NEVER);
+  }
+
+  #endIdle(nowMs: number): number {
     const { idleTimeoutMs, headerTimeoutMs } = this.#context.config;
     if (this.#connection.streamCount > 0) return nowMs + idleTimeoutMs;
     const dueMs = this.#activeMs + idleTimeoutMs;

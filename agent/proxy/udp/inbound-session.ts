@@ -1,7 +1,7 @@
 // The accepting end of a datagram session between agents. Its mTLS connection authenticates the
 // peer and names one port of one local workload.
 //
-//   fresh --HELLO, READY--> ready --connection closed, protocol error--> over
+//   fresh --HELLO, READY--> ready --connection closed, protocol error, certificate expired--> over
 import { type DatagramSocket, TAG_BYTES } from "../../base/net/datagrams.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
@@ -104,6 +104,11 @@ export class InboundSession extends ErrorBoundary {
     const outcome = this.#sealed?.open(bytes, start, end) ?? "forged";
     if (outcome !== "opened") {
       this.#udp.drops.add(outcome);
+      return;
+    }
+    if (this.#stream.peerExpiry?.isExpired === true) {
+      this.#udp.drops.add("denied");
+      this.end();
       return;
     }
     const id = this.#sealed?.flow ?? 0;

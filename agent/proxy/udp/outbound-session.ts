@@ -38,7 +38,7 @@ export class OutboundSession extends ErrorBoundary {
   readonly #target: MeshTarget;
   readonly #limit: Deadline;
   readonly #onOver: (code: string) => void;
-  readonly #stream: Stream;
+  #stream: Stream;
   #socket: DatagramSocket | undefined;
   #sealed: SealedDatagrams | undefined;
 
@@ -54,8 +54,14 @@ export class OutboundSession extends ErrorBoundary {
     this.#stream = this.context.deps.network.dial(target, this);
   }
 
+  /** True if nothing may be sent any more. */
   get isSpent(): boolean {
-    return this.#sealed?.isSpent === true;
+    return this.#sealed?.isSpent === true || this.#stream.peerExpiry?.isExpired === true;
+  }
+
+  /** True if new datagrams should use another session. */
+  get needsRenewal(): boolean {
+    return this.#sealed?.isSpent === true || this.#stream.peerExpiry?.isExpiring === true;
   }
 
   /**
@@ -93,6 +99,7 @@ export class OutboundSession extends ErrorBoundary {
   }
 
   protected override opened(stream: Stream): void {
+    this.#stream = stream;
     const { datagrams } = this.#udp;
     const exported = datagrams.exportKey(stream, EXPORTER_LABEL, SESSION_KEY_BYTES);
     const keys = sessionKeys(exported, "dialler", (key) => datagrams.aead(key));

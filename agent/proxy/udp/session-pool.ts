@@ -31,7 +31,7 @@ export class SessionPool {
   to(dial: MeshTarget): OutboundSession | undefined {
     const key = `${dial.as} ${dial.source} ${dial.address} ${dial.port} ${dial.serverName} ${dial.peers.join(" ")}`;
     const known = this.#sessions.get(key);
-    if (known !== undefined && known.state !== "retired" && !known.isSpent) return known;
+    if (known !== undefined && known.state !== "retired" && !known.needsRenewal) return known;
     known?.retire();
     const nowMs = this.#udp.proxy.context.nowMs();
     const failedUntilMs = this.#failedUntilMs.get(key);

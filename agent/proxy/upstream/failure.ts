@@ -105,6 +105,13 @@ export const FAILURES = {
     side: "policy",
     body: "this client has too many connections",
   },
+  certificate_expired: {
+    status: 503,
+    flag: "-",
+    details: "peer_certificate_expired",
+    side: "policy",
+    body: "the client certificate of this connection has expired: reconnect with a valid one",
+  },
   upstream_reset: {
     status: 503,
     flag: "UC",

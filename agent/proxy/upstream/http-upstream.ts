@@ -216,6 +216,13 @@ export class HttpUpstream extends ErrorBoundary {
     this.close();
   }
 
+  /** Call it before reuse. Returns true if it closed, because the peer's certificate ends. */
+  closeIfExpiring(): boolean {
+    if (this.stream.peerExpiry?.isExpiring !== true) return false;
+    this.close();
+    return true;
+  }
+
   /** True if the endpoint is not in the current snapshot. */
   get isEndpointGone(): boolean {
     while (this.target.successor !== undefined) this.target = this.target.successor;

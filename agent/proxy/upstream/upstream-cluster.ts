@@ -139,11 +139,12 @@ export class UpstreamCluster {
     this.#detector?.report(target.endpoint, verdict, this.#context.nowMs());
   }
 
-  /** Takes the most recently used idle connection. */
+  /** Takes the most recently used idle connection that is still usable. */
   takeIdle({ idle }: Target): HttpUpstream | undefined {
-    if (idle.at(-1)?.stream.isSettling !== true) return idle.pop();
-    const at = idle.findLastIndex(({ stream }) => stream.isSettling !== true);
-    return at < 0 ? undefined : idle.splice(at, 1)[0];
+    for (;;) {
+      const upstream = takeSettled(idle);
+      if (upstream?.closeIfExpiring() !== true) return upstream;
+    }
   }
 
   /** Counts a connection against maxConnections. Returns false at the limit. */
@@ -422,6 +423,12 @@ export class UpstreamCluster {
       },
     );
   }
+}
+
+function takeSettled(idle: HttpUpstream[]): HttpUpstream | undefined {
+  if (idle.at(-1)?.stream.isSettling !== true) return idle.pop();
+  const at = idle.findLastIndex(({ stream }) => stream.isSettling !== true);
+  return at < 0 ? undefined : idle.splice(at, 1)[0];
 }
 
 function closeAll(idle: HttpUpstream[]): void {

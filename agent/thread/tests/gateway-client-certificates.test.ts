@@ -1,14 +1,21 @@
 // Tests client certificate validation at Gateway API Gateways. Each field changes the result for a
 // real client.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+import { once } from "node:events";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
+import { connect } from "node:tls";
 import { freePort } from "../../../test/support/base/free-port.ts";
 import { fieldsOf } from "../../../test/support/base/schema-fields.ts";
 import { gateway, route } from "../../../test/support/gateway/gateway-api-yaml.ts";
 import { requestGatewayAt } from "../../../test/support/gateway/gateway-client.ts";
 import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
-import { type TestLeaf, testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
+import {
+  type TestLeaf,
+  testCa,
+  testIntermediate,
+  testLeaf,
+} from "../../../test/support/security/test-pki.ts";
 import { gatewayTls } from "../../api/gateway-api/listener-tls.ts";
 import { CIPHER_SUITES, TERMINATE_MODE } from "../../api/schema/policy-values.ts";
 
@@ -183,4 +190,22 @@ test("every optional field of `tls.frontend` has a test case", () => {
       ...validation.map((one) => `frontend.perPort.tls.validation.${one}`),
     ].toSorted(),
   );
+});
+
+test("an open connection gets no further response from the app once its client's intermediate has ended", async () => {
+  await outcome({ tls: { frontend: { default: named("clients") } } });
+  const issuer = await testIntermediate(edge.ca, 600_000);
+  const { certificates, keyPem: key } = await testLeaf(issuer, ["ann.example.com"]);
+  const cert = [...certificates, issuer.pem].join("\n");
+  const client = connect({ port, host: "127.0.0.1", servername: NAME, ca: edge.ca.pem, cert, key });
+  const status = async (): Promise<string> => {
+    client.write(`GET / HTTP/1.1\r\nhost: ${NAME}\r\n\r\n`);
+    let text = "";
+    while (!/shown|expired/.test(text)) text += await once(client, "data");
+    return text.slice(9, 12);
+  };
+  expect(await status()).toBe("200");
+  const now = spyOn(Date, "now").mockReturnValue(Date.now() + 600_000);
+  expect(await status().finally(() => now.mockRestore())).toBe("503");
+  client.destroy();
 });

@@ -14,6 +14,7 @@ import {
   type Stream,
   type StreamHandler,
 } from "../../../agent/base/net/net.ts";
+import { PeerExpiry } from "../../../agent/base/net/peer-expiry.ts";
 import type { VirtualClock } from "../base/virtual-clock.ts";
 import { type Fault, MemoryStream, type Step } from "./memory-stream.ts";
 
@@ -58,6 +59,8 @@ export class MemoryFabric {
   readonly others = new Map<string, string>();
   /** Dials to these `ADDRESS:PORT` targets never complete. */
   readonly silent = new Set<string>();
+  /** The end of each identity's current certificate, in wall time. Default: never. */
+  readonly notAfterMs = new Map<string, number>();
   nextPort = 32_768;
   /**
    * Fault injection hook. Called at each step of each stream that a host got from dial() or
@@ -74,6 +77,11 @@ export class MemoryFabric {
   /** The network as the processes of one host see it. */
   host(address: string): MemoryNetwork {
     return new MemoryNetwork(this, address);
+  }
+
+  expiryOf(identity: string): PeerExpiry | undefined {
+    const notAfterMs = this.notAfterMs.get(identity);
+    return notAfterMs === undefined ? undefined : new PeerExpiry(notAfterMs, this.clock);
   }
 
   later(task: () => void): void {
@@ -179,6 +187,9 @@ export class MemoryNetwork implements Network {
     if (!target.peers.includes(identity)) return "wrong_identity";
     const { alpn } = target;
     if (listener.alpns?.includes(alpn) === false) return "no_alpn";
+    local.peerExpiry = this.#fabric.expiryOf(identity);
+    remote.peerExpiry = this.#fabric.expiryOf(target.as);
+    if (local.peerExpiry?.isExpired || remote.peerExpiry?.isExpired) return "expired";
     local.mesh = { identity, serverName: target.serverName, alpn };
     const as = target.serverName === "" ? { as: identity } : {};
     const { serverName, address: at } = target;

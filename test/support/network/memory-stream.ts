@@ -18,6 +18,7 @@ export class MemoryStream implements Stream {
   peerPort = 0;
   fromPort = 0;
   mesh: MeshPeer | undefined;
+  peerExpiry: Stream["peerExpiry"];
   isOpen = true;
   readonly #fabric: MemoryFabric;
   readonly #network: MemoryNetwork;

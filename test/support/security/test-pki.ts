@@ -32,6 +32,22 @@ export async function testCa(name = "test root"): Promise<TestCa> {
   return { pem: certificate.toString("pem"), certificate, keys };
 }
 
+/** An intermediate CA of `root`, valid until `expiresInMs` from now. */
+export async function testIntermediate(root: TestCa, expiresInMs: number): Promise<TestCa> {
+  const { keys, certificate: own } = await testCa("test intermediate");
+  const certificate = await x509.X509CertificateGenerator.create({
+    subject: own.subject,
+    issuer: root.certificate.subject,
+    notBefore: own.notBefore,
+    notAfter: new Date(Date.now() + expiresInMs),
+    signingKey: root.keys.privateKey,
+    publicKey: keys.publicKey,
+    signingAlgorithm: ALGORITHM,
+    extensions: own.extensions,
+  });
+  return { pem: certificate.toString("pem"), certificate, keys };
+}
+
 /** A self-signed server certificate for these names, valid for a day. */
 export async function testServerPem(
   names: readonly string[],

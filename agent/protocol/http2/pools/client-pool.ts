@@ -33,6 +33,10 @@ export class ClientPool {
     dial: (connection: ClientConnection) => Stream,
     settings: Http2Options = {},
   ): ClientConnection {
+    for (const old of this.#dialled.get(key)?.filter(isExpiring) ?? []) {
+      old.retire();
+      this.#deps.soon(() => endIfEmpty(old));
+    }
     let dialled = this.#dialled.get(key);
     if (dialled === undefined) {
       dialled = [];
@@ -91,6 +95,8 @@ export class ClientPool {
     return connection;
   }
 }
+
+const isExpiring = ({ peerExpiry }: ClientConnection): boolean => peerExpiry?.isExpiring === true;
 
 function endIfEmpty(connection: ClientConnection): void {
   if (connection.vconnCount > 0) return;

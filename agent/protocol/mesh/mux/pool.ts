@@ -106,6 +106,7 @@ export class MuxPool implements Network {
 
   #sessionFor(target: MeshTarget): MuxSession {
     const key = `${target.as} ${target.address} ${target.port} ${target.serverName} ${target.peers.join(" ")}`;
+    for (const old of this.#dialled.get(key)?.sessions.filter(isExpiring) ?? []) old.retire();
     let dialled = this.#dialled.get(key);
     if (dialled === undefined) {
       dialled = { target, sessions: [] };
@@ -274,6 +275,8 @@ export class MuxPool implements Network {
     return false;
   }
 }
+
+const isExpiring = ({ peerExpiry }: MuxSession): boolean => peerExpiry?.isExpiring === true;
 
 function leastBusy(sessions: readonly MuxSession[]): MuxSession | undefined {
   let least = sessions[0];

@@ -127,6 +127,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
   get streamCount(): number {
     return this.#streams.size;
   }
+  get peerExpiry(): Stream["peerExpiry"] {
+    return this.#stream?.peerExpiry;
+  }
   get localEnd(): string | undefined {
     return this.#stream?.localEnd;
   }

@@ -20,6 +20,7 @@ const PIECES_MAX = 64;
 /** The part of a MuxSession (session.ts) that its streams use. */
 interface ParentSession {
   readonly retirement: "none" | "asked" | "retired";
+  readonly peerExpiry: Stream["peerExpiry"];
   readonly localEnd: string | undefined;
   readonly peerAddress: string;
   readonly peerPort: number;
@@ -71,6 +72,9 @@ export class MuxStream implements Stream {
   }
   get isRetiring(): boolean {
     return this.#session.retirement !== "none";
+  }
+  get peerExpiry(): Stream["peerExpiry"] {
+    return this.#session.peerExpiry;
   }
   get localEnd(): string | undefined {
     return this.#session.localEnd;

@@ -13,6 +13,7 @@ import {
   IGNORE,
   type MeshPeer,
   type MeshTarget,
+  type Stream,
   type StreamHandler,
   UNPROCESSED,
 } from "../../../base/net/net.ts";
@@ -126,6 +127,9 @@ export class ResumableStream implements MovableStream, TransportEvents {
     }
   }
 
+  get peerExpiry(): Stream["peerExpiry"] {
+    return this.transport?.inner.peerExpiry;
+  }
   get localEnd(): string | undefined {
     return this.transport?.inner.localEnd;
   }
