@@ -69,6 +69,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The agent rejected the newest version and runs an older one. Run `meshctl status`.
+      - alert: IronmeshStateNotStored
+        expr: ironmesh_state_write_failed == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The agent cannot write its state, so a restart would use older policies. Run `meshctl check` on the host.
       - alert: IronmeshCertificateNotRenewed
         # Renewal begins at half of the lifetime.
         expr: |
@@ -108,7 +114,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: The config server cannot reach Consul, so it stores no changes.
+          summary: The config server stores no changes. Consul is unreachable, or the store was rolled back.
       - alert: IronmeshAuthorityExpiring
         expr: |
           citadel_server_root_cert_expiry_timestamp - time() < 180 * 86400

@@ -14,6 +14,7 @@ import {
 } from "../schema/policy-values.ts";
 import {
   across,
+  asciiReason,
   cidr,
   fields,
   labels,
@@ -70,8 +71,15 @@ const accounts = nonEmptyList(
     error: "must be ACCOUNT or NAMESPACE/ACCOUNT, without `*`",
   }),
 );
+const ascii = nonEmpty.check(
+  across((value, report) => {
+    const reason = asciiReason(value);
+    if (reason !== undefined) report(reason);
+  }),
+);
+const hosts = nonEmptyList(ascii);
 const paths = nonEmptyList(
-  nonEmpty.refine((v) => !hasBraces(v) || isPathTemplate(v), {
+  ascii.refine((v) => !hasBraces(v) || isPathTemplate(v), {
     error:
       "is not a valid path template: write `{*}` for one whole segment, and `{**}` for any number of them, after which neither may follow",
   }),
@@ -118,10 +126,10 @@ const source = fields({
 }).check(across(notEmptyObject));
 
 export const operation = fields({
-  hosts: patterns
+  hosts: hosts
     .optional()
     .describe("Host header, case-insensitive. HTTP only, like methods and paths."),
-  notHosts: patterns.optional().describe("None of these hosts."),
+  notHosts: hosts.optional().describe("None of these hosts."),
   ports: portTexts.optional().describe("Port the app listens on."),
   notPorts: portTexts.optional().describe("None of these ports."),
   methods: patterns.optional().describe("HTTP methods."),
@@ -156,7 +164,7 @@ const condition = fields({
     .string()
     .check(across(knownKey))
     .describe(
-      "One of `request.headers[NAME]` (`:authority` is the host, case-insensitive), `source.ip`, `remote.ip` (the original client, see `remoteIpBlocks`), `source.namespace`, `source.serviceAccount`, `source.trustDomain`, `source.principal`, `destination.ip` (the address that the client dialled), `destination.port` or `connection.sni`. The SNI is available only at gateways, and on TLS or HTTPS ports whose app terminates TLS. From a verified token: `request.auth.principal` (like requestPrincipals), `request.auth.audiences`, `request.auth.presenter` (`azp`) or `request.auth.claims[NAME]`, with `[A][B]` for claim B inside A. A claim must be a string, or a list in which one string matches.",
+      "One of `request.headers[NAME]` (`:authority` is the host, case-insensitive), `source.ip`, `remote.ip` (the original client, see `remoteIpBlocks`), `source.namespace`, `source.serviceAccount`, `source.trustDomain`, `source.principal`, `destination.ip` (the address that the client dialled), `destination.port` or `connection.sni`. The SNI is available only at gateways, and on TLS or HTTPS ports whose app terminates TLS. From a verified token: `request.auth.principal` (like requestPrincipals), `request.auth.audiences`, `request.auth.presenter` (`azp`) or `request.auth.claims[NAME]`, with `[A][B]` for claim B inside A. A claim must be a string, or a list in which one string matches. For a repeated header, each line and the lines joined by commas count as values: an ALLOW condition must hold for all of them, and any other for one.",
     ),
   values: patterns.optional().describe("Any of these must match."),
   notValues: patterns.optional().describe("None of these may match."),

@@ -65,6 +65,8 @@ export interface ConfigApplierDeps {
   clearSlots(slots: readonly number[]): void;
   /** Resolves when the snapshot is served. The ack to the server follows. */
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
+  /** Called after each attempt to write a version. */
+  onWritten?(): void;
   /** If absent, versions with a pending step of `meshctl adopt` are rejected. */
   readonly steps?: StepGate | undefined;
   readonly log: Log;
@@ -114,6 +116,11 @@ export class ConfigApplier {
     return this.#snapshot;
   }
 
+  /** See StorageReport.unstoredFrom. */
+  get unstoredFrom(): number | undefined {
+    return this.#writer.unstoredFrom;
+  }
+
   /** The running version's sources, for old processes. Each version has a new object. */
   get sources(): Sources | undefined {
     const version = this.#running;
@@ -153,6 +160,11 @@ export class ConfigApplier {
   get position(): Position {
     const { epoch, version } = this.#snapshot ?? { epoch: 0, version: 0 };
     return { epoch, version };
+  }
+
+  /** The running version's receipt. See Manifest. */
+  get receipt(): string | undefined {
+    return this.#running?.manifest.parsed.receipt;
   }
 
   /** Hashes of the running version's units, in its order. */

@@ -22,6 +22,7 @@ import {
   originalInCloneReason,
   SESSION_PROTOCOL,
   type ServerMessage,
+  type StorageReport,
 } from "../../api/session/session.ts";
 import type { TapResult } from "../../api/session/taps.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
@@ -85,6 +86,8 @@ export interface SessionDeps {
   ownReport?: (() => Promise<HostReport>) | undefined;
   /** If undefined, this agent accepts no upgrade orders. */
   upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
+  /** If undefined, this agent reports nothing about its disk. */
+  readonly storage?: { readonly report: StorageReport } | undefined;
   /** Stores gateway secrets. */
   readonly credentials?: Pick<GatewaySecrets, "receive" | "discardPartial"> | undefined;
   /** If undefined, this agent uses only its configured servers. */
@@ -103,6 +106,8 @@ export const PING_INTERVAL_MS = 1_000;
  * detection takes at most 3 s.
  */
 export const SILENCE_MAX_MS = 2_000;
+/** Keeps acks and storage reports together below the server's limit of 100 messages a second. */
+const STORAGE_REPORT_DELAY_MS = 25;
 const NACK_REASONS_MAX = 32;
 const NACK_REASON_CHARS_MAX = 1_024;
 
@@ -129,6 +134,9 @@ interface Attempt {
   /** When to reconnect, because a certificate of this connection ends (monotonic clock). */
   replaceAtMs: number;
   readonly queue: Serial;
+  /** The last StorageReport sent, as JSON. */
+  storageText?: string;
+  storageTimer?: Timer | undefined;
 }
 
 export class ServerSession {
@@ -186,6 +194,25 @@ export class ServerSession {
     return true;
   }
 
+  /** Sends the storage report soon if it has changed, unless an ack carries it first. */
+  reportStorage(): void {
+    const attempt = this.#attempt;
+    if (attempt === undefined || this.#status.state !== "open") return;
+    if (JSON.stringify(this.#deps.storage?.report) === attempt.storageText) return;
+    attempt.storageTimer ??= this.#deps.timers.after(STORAGE_REPORT_DELAY_MS, () => {
+      const storage = this.#takeStorageReport(attempt);
+      if (storage !== undefined) this.#send(attempt, { type: "storage", storage });
+    });
+  }
+
+  #takeStorageReport(attempt: Attempt): StorageReport | undefined {
+    attempt.storageTimer?.cancel();
+    attempt.storageTimer = undefined;
+    const report = this.#deps.storage?.report;
+    attempt.storageText = JSON.stringify(report);
+    return report;
+  }
+
   #connect(): void {
     const { servers, connectTimeoutMs } = this.#choice;
     const [server] = servers;
@@ -238,8 +265,10 @@ export class ServerSession {
       capabilities,
       features: [SESSION_PROTOCOL],
       ...applier.position,
+      receipt: applier.receipt,
       chunks: this.#deltas.startSession(applier.unitHashes),
       members: pool?.tags,
+      storage: this.#takeStorageReport(attempt),
     });
     this.#keepAlive(attempt);
   }
@@ -413,7 +442,8 @@ export class ServerSession {
     if (accepted.ok) {
       this.#choice.succeeded();
       this.#status = { ...this.#status, lastNack: undefined };
-      this.#send(attempt, { type: "ack", epoch, version });
+      const storage = this.#takeStorageReport(attempt);
+      this.#send(attempt, { type: "ack", epoch, version, storage });
       return;
     }
     if (isAbandoned(accepted.error)) return;

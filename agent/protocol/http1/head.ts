@@ -2,7 +2,7 @@
 // as long as those are. The record is reused, so a message costs no allocation. read-request.ts and
 // read-response.ts fill it; normalize.ts and edit.ts prepare it for the next hop.
 
-import { readLatin1 } from "../../base/bytes.ts";
+import { readLatin1, readText } from "../../base/bytes.ts";
 import { LOWER } from "./grammar.ts";
 import { LastText } from "./last-text.ts";
 
@@ -145,8 +145,9 @@ export class Head {
     );
   }
 
+  /** The value as text. bytesOf() restores its bytes, also if they are not UTF-8. */
   value(index: number): string {
-    return readLatin1(
+    return readText(
       this.bytes,
       this.fields[index * 4 + 2] as number,
       this.fields[index * 4 + 3] as number,
@@ -155,7 +156,7 @@ export class Head {
 
   /**
    * Returns all values of a name joined with "," (RFC 9110 5.3), or undefined if absent. As in
-   * Envoy's matching, there is no space.
+   * Envoy, there is no space.
    */
   joined(lowerName: string): string | undefined {
     let at = this.find(lowerName);
@@ -165,6 +166,14 @@ export class Head {
       text += `,${this.value(at)}`;
     }
     return text;
+  }
+
+  /** Returns the value of each field with that name. */
+  values(lowerName: string): string[] {
+    const values: string[] = [];
+    for (let at = this.find(lowerName); at >= 0; at = this.find(lowerName, at + 1))
+      values.push(this.value(at));
+    return values;
   }
 
   /** Returns the value of a dropped field. Undefined unless exactly one has exactly that name. */
@@ -268,7 +277,7 @@ export class RequestHead extends Head {
   }
 
   get query(): string {
-    return readLatin1(this.bytes, this.queryStart, this.queryEnd);
+    return readText(this.bytes, this.queryStart, this.queryEnd);
   }
 
   /** The path and query as they are forwarded, after normalizeTarget(). */
