@@ -69,6 +69,7 @@ import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
 import type { ConsulAccess } from "./store/open-consul.ts";
 import { CA_HASH_FILE, openEmbeddedStore } from "./store/open-embedded.ts";
+import { Receipts } from "./store/rollback.ts";
 import type { Store } from "./store/store.ts";
 import { EdgeHistory } from "./traffic/edge-history.ts";
 import { MeshTraffic } from "./traffic/mesh-traffic.ts";
@@ -191,7 +192,13 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     let gossip: GossipSession | undefined;
     const vault = new Vault(issuer.vaultKey);
     let rollouts: RolloutController | undefined;
+    const receipts = new Receipts(issuer.storeSealKey);
     const hub: Hub = new Hub({
+      receiptFor: (position) => receipts.issue(position),
+      onReceipt: (receipt) => {
+        const position = receipts.open(receipt);
+        if (position !== undefined) void store.expectAtLeast(position);
+      },
       signer,
       meter,
       clock,
@@ -315,11 +322,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       onResponse: (route, status) => meter.onResponse(route, status),
       servers: () => presence.urls,
       otherServers: () => presence.others,
-      isReady: () => presence.isReady,
+      storeFailure: () => presence.storeFailure,
       members: () => gossip?.members ?? [],
       rollouts: () => rollouts?.views() ?? [],
       flappingAddress: (host) => addresses?.flappingAddress(host),
-      sources: (state) => sources.statuses(state),
+      sources: (state) => sources.statuses(state, catalogLink?.rejections()),
       isElsewhere,
       absent,
       returnGraceMs,
@@ -399,7 +406,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         userSessions,
         limits,
         localSha256: localAccess.sha256,
-        isReady: () => presence.isReady,
+        isReady: () => presence.storeFailure === undefined,
       }),
     );
     const sessionFacts = {

@@ -127,7 +127,7 @@ tests:
         alertname: IronmeshAgentNotReady
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "The agent serves no configuration, or its redirect is missing. Run `meshctl check` on the host." }
+            exp_annotations: { summary: "The agent lacks its configuration, its redirect or a valid certificate. Run `meshctl check` on the host." }
       - eval_time: 10m
         alertname: IronmeshStateNotStored
         exp_alerts:
@@ -147,7 +147,7 @@ tests:
         alertname: IronmeshStoreUnreachable
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "The config server cannot reach Consul, so it stores no changes." }
+            exp_annotations: { summary: "The config server stores no changes. Consul is unreachable, or the store was rolled back." }
       - eval_time: 10m
         alertname: IronmeshConnectionsNearLimit
         exp_alerts:

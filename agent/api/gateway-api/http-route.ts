@@ -7,6 +7,7 @@ import { headerName } from "../schema/http-fields.ts";
 import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
 import {
   across,
+  asciiReason,
   atLeast,
   duration,
   durationOrZero,
@@ -34,7 +35,7 @@ function checkRegex({ type, value = "" }: Compared, report: Report): void {
 }
 
 /** Patterns that can never match, because request paths are normalised before routing. */
-const UNNORMALIZED_PATH = /\/\/|\/\.{1,2}(?:\/|$)|%2f|[#?\s]/i;
+const UNNORMALIZED_PATH = /\/\/|\/\.{1,2}(?:[/;]|$)|%2f|[#?\s]/i;
 const pathMatch = fields({
   type: z
     .enum(["PathPrefix", "Exact", "RegularExpression"])
@@ -51,6 +52,8 @@ const pathMatch = fields({
   across((given, report) => {
     checkRegex(given, report);
     const { type, value = "/" } = given;
+    const reason = type === "RegularExpression" ? undefined : asciiReason(value);
+    if (reason !== undefined) report(reason, "value");
     if (type !== "RegularExpression" && (!value.startsWith("/") || UNNORMALIZED_PATH.test(value)))
       report(
         "must be a path that starts with `/`, without `//`, `/../`, query or fragment",
