@@ -154,6 +154,15 @@ describe("a token", () => {
     expect(verified).toBe(1);
   });
 
+  test("is accepted again when a clock that was ahead is corrected", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = bearer(await sign({}));
+    nowMs += 86_400_000;
+    expect(await authenticate(of, token)).toBe("401 Jwt is expired");
+    nowMs -= 86_400_000;
+    expect(await authenticate(of, token)).toBe("alice");
+  });
+
   test("is rejected before its nbf and accepted afterwards", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = bearer(await sign({ nbf: NOW + 100 }));

@@ -29,6 +29,8 @@ export interface RefusedToken {
    */
   readonly status: 401 | 403 | 431;
   readonly reason: string;
+  /** The rejection does not hold before this wall time, so it ends if the clock is set back. */
+  readonly fromMs?: number | undefined;
   readonly untilMs: number;
   /** Set if a key was missing. The token may pass once these keys change. */
   readonly keys?: IssuerKeys | undefined;
@@ -75,7 +77,8 @@ export function precheckToken(
   if (ofIssuer.length === 0) return refused("Jwt issuer is not configured");
   if (token.notBeforeMs > wallMs + CLOCK_SKEW_MS)
     return refused("Jwt not yet valid", 401, token.notBeforeMs - CLOCK_SKEW_MS);
-  if (token.expiresMs + CLOCK_SKEW_MS <= wallMs) return refused("Jwt is expired");
+  if (token.expiresMs + CLOCK_SKEW_MS <= wallMs)
+    return { ...refused("Jwt is expired"), fromMs: token.expiresMs + CLOCK_SKEW_MS };
   const audiences = token.audiences.map(bareAudience);
   const forUs = ofIssuer.filter(
     ({ audiences: wanted }) => wanted?.some((one) => audiences.includes(one)) ?? true,
@@ -117,6 +120,7 @@ async function verifyWithRule(
         401,
         rule.keys.is === "inline" ? FOREVER : wallMs() + KEYS_MISSING_MS,
       ),
+      fromMs: rule.keys.is === "inline" ? undefined : wallMs() - KEYS_MISSING_MS,
       keys,
       changes,
     };

@@ -63,7 +63,7 @@ export class JwtVerifier {
     if (good !== undefined && good.untilMs > wallMs && good.removals === good.keys.removals)
       return good;
     const bad = this.#bad.find(bytes, start, end, owner);
-    if (bad === undefined || bad.untilMs <= wallMs) return undefined;
+    if (bad === undefined || bad.untilMs <= wallMs || wallMs < (bad.fromMs ?? 0)) return undefined;
     return bad.keys === undefined || bad.changes === bad.keys.changes ? bad : undefined;
   }
 
