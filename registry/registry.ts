@@ -78,15 +78,8 @@ import { TrafficSeries } from "./traffic/traffic-series.ts";
 import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
 
 const DAY_MS = 86_400_000;
-/**
- * Upper bound of the retry delay. Short-lived certificates retry after a tenth of their lifetime.
- */
-const RENEWAL_RETRY_MS = 60_000;
-
-/** Interval at which to check whether the gossip keys are due for rotation. */
-const KEYS_CHECK_MS = 60_000;
-/** Interval at which to check whether the server's advertised names have changed. */
-const NAMES_CHECK_MS = 5_000;
+/** Interval at which to check the server's certificate, its names and the gossip keys. */
+const CHECK_MS = 5_000;
 
 export interface RegistryConfig {
   readonly stateDir: string;
@@ -493,7 +486,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
 function rotateGossipKeys(issuer: Issuer, hub: Hub, { clock, timers }: RegistryDeps): Timer {
   const check = (): Timer => {
     hub.gossip.setKeys(gossipKeys(issuer.gossipSecret, clock.wallMs()));
-    return timers.after(KEYS_CHECK_MS, () => {
+    return timers.after(CHECK_MS, () => {
       timer = check();
     });
   };
@@ -631,6 +624,10 @@ const tlsOf = (credentials: ServerCredentials, issuer: Issuer): TlsCredentials =
   trustBundle: issuer.trustBundle,
 });
 
+/**
+ * Compares the certificate with the clock at each check, instead of scheduling a wall time. A
+ * corrected clock therefore leads to a new certificate at once (ADR 96).
+ */
 function startCertificateRenewal(
   issuer: Issuer,
   names: ServerNames,
@@ -638,36 +635,38 @@ function startCertificateRenewal(
   { clock, timers, log }: RegistryDeps,
   adopt: (renewed: ServerCredentials) => Promise<void>,
 ): Timer {
-  const halfLifeOf = ({ issuedAtMs, notAfterMs }: ServerCredentials) =>
-    Math.min(DAY_MS, Math.max(1_000, (issuedAtMs + notAfterMs) / 2 - clock.wallMs()));
-  const retryMs = Math.min(RENEWAL_RETRY_MS, (first.notAfterMs - first.issuedAtMs) / 10);
-  const renew = async (): Promise<void> => {
-    try {
-      await issuer.renew();
-      const renewed = await issuer.issueServer(names.certify());
-      await adopt(renewed);
-      log.info("server certificate renewed", { until: new Date(renewed.notAfterMs).toISOString() });
-      pending.cancel();
-      pending = timers.after(halfLifeOf(renewed), () => void renew());
-    } catch (cause) {
-      log.error("failed to renew the server certificate; will retry", {
-        cause: String(cause),
-        afterMs: retryMs,
-      });
-      pending = timers.after(retryMs, () => void renew());
-    }
+  let current = first;
+  let hasFailed = false;
+  let isCancelled = false;
+  const isDue = (): boolean => {
+    const ageMs = clock.wallMs() - current.issuedAtMs;
+    return ageMs < 0 || ageMs >= Math.min(DAY_MS, (current.notAfterMs - current.issuedAtMs) / 2);
   };
-  let pending = timers.after(halfLifeOf(first), () => void renew());
-  const check = (): Timer =>
-    timers.after(NAMES_CHECK_MS, () => {
-      if (names.haveChanged) void renew();
-      nameCheckTimer = check();
-    });
-  let nameCheckTimer = check();
+  const check = async (): Promise<void> => {
+    try {
+      if (hasFailed || isDue() || names.haveChanged) {
+        await issuer.renew();
+        current = await issuer.issueServer(names.certify());
+        await adopt(current);
+        log.info("server certificate renewed", {
+          until: new Date(current.notAfterMs).toISOString(),
+        });
+      }
+      hasFailed = false;
+    } catch (cause) {
+      if (!hasFailed)
+        log.error("failed to renew the server certificate; will retry", { cause: String(cause) });
+      hasFailed = true;
+    }
+    if (!isCancelled) timer = schedule();
+  };
+  const schedule = (): Timer =>
+    timers.after(Math.min(CHECK_MS, issuer.leafLifetimeMs / 10), () => void check());
+  let timer = schedule();
   return {
     cancel() {
-      pending.cancel();
-      nameCheckTimer.cancel();
+      isCancelled = true;
+      timer.cancel();
     },
   };
 }

@@ -9,9 +9,11 @@ export interface Clock {
   wallMs(): number;
 }
 
+/** Certificates are backdated by this much, for hosts whose clocks are behind. */
+export const BACKDATE_MS = 300_000;
 /**
  * Clock skew at which a host stops attracting traffic, before requests can fail certificate
- * validation. Certificates are backdated by five minutes (BACKDATE_MS in agent/pki).
+ * validation. Certificates are backdated by five minutes (BACKDATE_MS).
  */
 export const CLOCK_OFF_MS = 270_000;
 /** Clock skew below which the host accepts traffic again. */

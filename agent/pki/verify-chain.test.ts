@@ -1,12 +1,13 @@
 // Tests verification of certificate chains, CSRs, signatures and trust bundles.
+
 import { beforeAll, expect, test } from "bun:test";
 import type * as X509 from "@peculiar/x509";
+import { BACKDATE_MS } from "../base/clock.ts";
 import { readPem, sha256OfCertificate, writePem } from "./pem.ts";
 import { isSignedBy, openSigningKey, signText } from "./signature.ts";
 import { TrustBundle } from "./trust-bundle.ts";
 import { type ChainRefusal, readCertificate, verifyChain } from "./verify-chain.ts";
 import {
-  BACKDATE_MS,
   type CaKeyPair,
   CSR_BYTES_MAX,
   createCsr,

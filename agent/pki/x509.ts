@@ -1,9 +1,11 @@
 // Creates the mesh's certificates: root, intermediate, and X.509-SVIDs (SPIFFE X509-SVID.md) from
 // CSRs whose keys never leave their host. Everything uses ECDSA P-256, and the time is an argument.
 // Verification is in verify-chain.ts.
+
 import { createPrivateKey, type KeyObject, randomBytes } from "node:crypto";
 import type * as X509 from "@peculiar/x509";
 import { parseSpiffeId } from "../api/schema/spiffe.ts";
+import { BACKDATE_MS } from "../base/clock.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import { readOwnCsr, uriExtension, writeLeaf } from "./leaf-der.ts";
 import { readPem, writePem } from "./pem.ts";
@@ -11,8 +13,6 @@ import { x509 } from "./x509-package.ts";
 
 const P256 = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
 
-/** Certificates are backdated by this much, for hosts whose clocks are behind. */
-export const BACKDATE_MS = 300_000;
 export const CSR_BYTES_MAX = 8_192;
 
 /** A CA certificate and its key. */
@@ -29,14 +29,14 @@ export interface CaRequest {
 }
 
 /** Self-signed; signs intermediates only (path length 1). */
-export async function createRoot(request: CaRequest): Promise<CaKeyPair> {
+export async function createRoot(request: CaRequest, backdateMs = BACKDATE_MS): Promise<CaKeyPair> {
   const keys = await makeKeys();
   const name = caName("root", request.trustDomain);
   const certificate = await x509.X509CertificateGenerator.create({
     serialNumber: makeSerial(),
     subject: name,
     issuer: name,
-    ...validity(request.nowMs, request.lifetimeMs),
+    ...validity(request.nowMs, request.lifetimeMs, undefined, backdateMs),
     publicKey: keys.publicKey,
     signingKey: keys.privateKey,
     signingAlgorithm: P256,

@@ -1,12 +1,14 @@
 // Tests the CA: which identities it issues, certificate lifetimes, and rotation of the
 // intermediate.
+
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
+import { BACKDATE_MS } from "../../agent/base/clock.ts";
 import { readCertificate, verifyChain } from "../../agent/pki/verify-chain.ts";
-import { BACKDATE_MS, createCsr } from "../../agent/pki/x509.ts";
+import { createCsr } from "../../agent/pki/x509.ts";
 import { CaFiles } from "./ca-files.ts";
 import { INTERMEDIATE_LIFETIME_MS, Issuer, LEAF_LIFETIME_MS } from "./issuer.ts";
 
@@ -114,4 +116,33 @@ test("a missing root is not replaced by a new one", async () => {
   await open();
   rmSync(join(stateDir, "ca/root.pem"));
   await expect(open()).rejects.toThrow("ca/root.pem is missing");
+});
+
+for (const days of [200, -200, 5_000, -5_000])
+  test(`after a start with a clock that was off by ${days} days, the CA issues valid certificates`, async () => {
+    const rightMs = nowMs;
+    await open();
+    nowMs += days * 86_400_000;
+    const issuer = await open();
+    await issuer.issueServer({ dns: [], ips: [] });
+    nowMs = rightMs;
+    await issuer.renew();
+    for (const one of [issuer, await open()]) {
+      const { certificates } = await one.issueServer({ dns: [], ips: [] });
+      const trust = { trustDomain: TD, roots: one.trustBundle };
+      expect(await verifyChain(certificates, trust, nowMs)).toMatchObject({ ok: true });
+    }
+  });
+
+test("a CA that was created 200 days ahead works once the clock is set, and none is created in 1970", async () => {
+  const rightMs = nowMs;
+  nowMs = 1_000;
+  await expect(open()).rejects.toThrow("clock shows 1970-01-01");
+  nowMs = rightMs + 200 * 86_400_000;
+  const issuer = await open();
+  nowMs = rightMs;
+  await issuer.renew();
+  const { certificates } = await issuer.issueServer({ dns: [], ips: [] });
+  const trust = { trustDomain: TD, roots: issuer.trustBundle };
+  expect(await verifyChain(certificates, trust, nowMs)).toMatchObject({ ok: true });
 });

@@ -1,14 +1,16 @@
 // The mesh's certificate authority (CA). The root signs intermediates, and the intermediate signs
 // everything else. Both are created at first start and stored with mode 0600 in the state
-// directory. A host gets only its own identity and those in its grant.
+// directory. A host gets only its own identity and those in its grant. The root is valid far into
+// the past and can always sign a new intermediate, so a corrected clock heals the CA (ADR 96).
+
 import { createHmac, X509Certificate } from "node:crypto";
 import { hostIdentity, parseSpiffeId, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { METRICS_SERVER_NAME } from "../../agent/api/session/session.ts";
+import { BACKDATE_MS } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
 import { readCertificate } from "../../agent/pki/verify-chain.ts";
 import {
-  BACKDATE_MS,
   type CaKeyPair,
   type CsrRefusal,
   createCsr,
@@ -26,6 +28,8 @@ export const LEAF_LIFETIME_MS = DAY_MS;
 export const LEAF_LIFETIME_MIN_MS = 10_000;
 export const INTERMEDIATE_LIFETIME_MS = 365 * DAY_MS;
 export const ROOT_LIFETIME_MS = 10 * INTERMEDIATE_LIFETIME_MS;
+/** A clock that shows an earlier time is certainly wrong, and its root would expire too soon. */
+const ROOT_CREATED_FROM_MS = Date.UTC(2025, 0);
 
 /** The requesting host, and the identities that it may hold. */
 export interface Grant {
@@ -118,11 +122,16 @@ export class Issuer {
         throw new Error(
           "ca/root.pem is missing in the state directory, and no host would trust a new root: restore it from your backup",
         );
-      root = await createRoot({ trustDomain, nowMs, lifetimeMs: ROOT_LIFETIME_MS });
+      if (nowMs < ROOT_CREATED_FROM_MS)
+        throw new Error(
+          `cannot create the CA, because this machine's clock shows ${new Date(nowMs).toISOString()}: set the clock (timedatectl set-ntp true)`,
+        );
+      const request = { trustDomain, nowMs, lifetimeMs: ROOT_LIFETIME_MS };
+      root = await createRoot(request, ROOT_LIFETIME_MS);
       await files.write("root", root);
     }
     let intermediate = files.read("intermediate");
-    if (intermediate === undefined || isPastHalfLife(intermediate, nowMs)) {
+    if (intermediate === undefined || isDue(intermediate, root, nowMs)) {
       const lifetimeMs = INTERMEDIATE_LIFETIME_MS;
       intermediate = await createIntermediate(root, { trustDomain, nowMs, lifetimeMs });
       await files.write("intermediate", intermediate);
@@ -210,10 +219,10 @@ export class Issuer {
     return { ...(await this.#sign(identity, csr.value.publicKey, names)), keyPem };
   }
 
-  /** Replaces the intermediate once half its lifetime has passed. Call it daily. */
+  /** Replaces the intermediate if it is not valid yet, or half its lifetime has passed. */
   async renew(): Promise<void> {
     const nowMs = this.#nowMs();
-    if (!isPastHalfLife(this.#intermediate, nowMs)) return;
+    if (!isDue(this.#intermediate, this.#root, nowMs)) return;
     const { trustDomain } = this;
     const lifetimeMs = INTERMEDIATE_LIFETIME_MS;
     const intermediate = await createIntermediate(this.#root, { trustDomain, nowMs, lifetimeMs });
@@ -263,7 +272,12 @@ export function isGranted(identity: string, grant: Grant, trustDomain: string): 
   return grant.serviceAccounts.includes(`${namespace}/${serviceAccount}`);
 }
 
-function isPastHalfLife({ certificatePem }: CaKeyPair, nowMs: number): boolean {
-  const facts = readCertificate(certificatePem);
-  return facts === undefined || nowMs > (facts.notBeforeMs + facts.notAfterMs) / 2;
+/** While the root looks invalid, the clock is wrong or no new intermediate could be valid. */
+function isDue(intermediate: CaKeyPair, root: CaKeyPair, nowMs: number): boolean {
+  const own = readCertificate(intermediate.certificatePem);
+  if (own === undefined) return true;
+  const { notBeforeMs = 0, notAfterMs = Infinity } = readCertificate(root.certificatePem) ?? {};
+  if (nowMs < notBeforeMs || nowMs > notAfterMs) return false;
+  // Certificates need their whole backdating, or hosts whose clocks are behind would reject them.
+  return nowMs < own.notBeforeMs + BACKDATE_MS || nowMs > (own.notBeforeMs + own.notAfterMs) / 2;
 }

@@ -138,8 +138,14 @@ export const setServiceAccounts = (
  * Records that the host returned with an expired certificate issued at `issuedAtMs`. Older
  * certificates are no longer accepted.
  */
-export const recordHostReturn = (name: string, issuedAtMs: number, from: string): ComputeHosts =>
+export const recordHostReturn = (
+  name: string,
+  issuedAtMs: number | undefined,
+  from: string,
+): ComputeHosts =>
   changing(name, (host) => ({
-    putHosts: [{ ...host, memberSinceMs: Math.max(host.memberSinceMs, issuedAtMs) }],
-    actions: [`host ${name} came back from ${from} with an expired certificate`],
+    putHosts: [{ ...host, memberSinceMs: Math.max(host.memberSinceMs, issuedAtMs ?? 0) }],
+    actions: [
+      `host ${name} came back from ${from} with ${issuedAtMs === undefined ? "a certificate from the future" : "an expired certificate"}`,
+    ],
   }));

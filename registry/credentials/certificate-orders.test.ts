@@ -151,6 +151,16 @@ test("challenge responses exist during validation and are removed afterwards, al
   }
 });
 
+test("an order that failed while the clock was ahead is retried once the clock is set", async () => {
+  await putOrder();
+  refusal = new AcmeFailure("the CA's certificate has expired");
+  clock.wallAheadMs = 200 * DAY;
+  await poll();
+  clock.wallAheadMs = 0;
+  await poll();
+  expect(ordered).toHaveLength(2);
+});
+
 test("failed orders are retried with backoff, and Retry-After is honoured", async () => {
   await putOrder();
   const waits: number[] = [];

@@ -7,8 +7,10 @@
 //
 // Servers that share a store order each certificate only once, because a server must claim the
 // order first.
+
 import type { CertificateView } from "../../agent/api/session/credentials.ts";
 import type { Clock, Random, Timer, Timers } from "../../agent/base/clock.ts";
+import { BACKDATE_MS } from "../../agent/base/clock.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
@@ -105,7 +107,7 @@ export class CertificateOrders {
     const nowMs = clock.wallMs();
     const order = secretCodec.read<Order>(state.secrets, orderOf(name));
     if (order === undefined) return undefined;
-    if (Math.max(order.claimedUntilMs ?? 0, order.failed?.nextMs ?? 0) > nowMs) return undefined;
+    if (isClaimed(order, nowMs) || isBackingOff(order, nowMs)) return undefined;
     const { certificate } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
     return hostsDue(name, order, certificate, state, nowMs);
   }
@@ -163,7 +165,7 @@ export class CertificateOrders {
     await store.changeAccess(({ secrets }) => {
       claimed = undefined;
       const order = secretCodec.read<Order>(secrets, orderOf(name));
-      if (order === undefined || (order.claimedUntilMs ?? 0) > nowMs) return err("taken");
+      if (order === undefined || isClaimed(order, nowMs)) return err("taken");
       claimed = order;
       const claim = secretCodec.seal(orderOf(name), { ...order, claimedUntilMs: nowMs + CLAIM_MS });
       return ok(changeOf({ putSecrets: [claim] }, nowMs));
@@ -245,7 +247,7 @@ export class CertificateOrders {
       next: new Date(nextMs).toISOString(),
     });
     const { claimedUntilMs: _, ...rest } = order;
-    const failed = { tries, nextMs, reason };
+    const failed = { tries, atMs: clock.wallMs(), nextMs, reason };
     await this.#end(name, (compute) => store.changeAccess(compute), {
       putSecrets: [secretCodec.seal(orderOf(name), { ...rest, failed })],
     });
@@ -271,3 +273,11 @@ const changeOf = (parts: Partial<AccessChange>, atMs: number): AccessChange => (
   atMs,
   ...parts,
 });
+
+/** A claim from further in the future than servers' clocks differ came from a wrong clock (ADR 96). */
+const isClaimed = ({ claimedUntilMs = 0 }: Order, nowMs: number): boolean =>
+  nowMs < claimedUntilMs && claimedUntilMs <= nowMs + CLAIM_MS + BACKDATE_MS;
+
+/** See isClaimed(). */
+const isBackingOff = ({ failed }: Order, nowMs: number): boolean =>
+  failed !== undefined && nowMs < failed.nextMs && failed.atMs <= nowMs + BACKDATE_MS;

@@ -46,5 +46,10 @@ export interface Order {
   readonly isFirst?: true;
   /** A server has claimed the order until this time. */
   readonly claimedUntilMs?: number;
-  readonly failed?: { readonly tries: number; readonly nextMs: number; readonly reason: string };
+  readonly failed?: {
+    readonly tries: number;
+    readonly atMs: number;
+    readonly nextMs: number;
+    readonly reason: string;
+  };
 }

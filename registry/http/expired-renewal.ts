@@ -1,12 +1,17 @@
 // Lets a host renew with an expired certificate during a grace period, for example after being
 // powered off (ADR 55). The certificate proves which host it was. The checks on whether it may be
-// that host again are stricter than for a valid certificate.
-import type { Clock } from "../../agent/base/clock.ts";
+// that host again are stricter than for a valid certificate. A certificate that a wrong clock dated
+// in the future is treated alike (ADR 96).
+import { BACKDATE_MS, type Clock } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { readCertificate, verifyChain } from "../../agent/pki/verify-chain.ts";
+import {
+  type CertificateFacts,
+  readCertificate,
+  verifyChain,
+} from "../../agent/pki/verify-chain.ts";
 import type { Issuer } from "../ca/issuer.ts";
 import type { Hub } from "../push/hub.ts";
-import type { HostRecord, Store } from "../store/store.ts";
+import { type HostRecord, memberSince, type Store } from "../store/store.ts";
 import { hostOf, issuedAt } from "./host-of.ts";
 import type { Peer } from "./peer.ts";
 
@@ -34,8 +39,8 @@ export interface ReturningDeps extends ReturningLimits {
 
 export interface Returning {
   readonly host: HostRecord;
-  /** Issue time of the presented certificate. */
-  readonly issuedAtMs: number;
+  /** Issue time of the presented certificate. Undefined if that is in the future. */
+  readonly issuedAtMs: number | undefined;
 }
 
 export type ReturnRefusal =
@@ -49,11 +54,11 @@ export async function returningHost(
   { chain }: Extract<Peer, { is: "expired" }>,
   deps: ReturningDeps,
 ): Promise<Result<Returning, ReturnRefusal>> {
-  const { store, hub, issuer, clock, returnGraceMs } = deps;
+  const { store, hub, issuer, clock } = deps;
   const refuse = (why: string) => err({ is: "refused", why } as const);
   const facts = readCertificate(chain[0] ?? "");
   if (facts === undefined) return refuse("the client certificate cannot be read");
-  const { notBeforeMs, notAfterMs } = facts;
+  const { notAfterMs } = facts;
   // TLS reports "expired" for a certificate from any CA. So verify the whole chain as of its last
   // valid moment.
   const trust = { trustDomain: issuer.trustDomain, roots: issuer.trustBundle };
@@ -63,20 +68,18 @@ export async function returningHost(
   const host = await hostOf(presented, issuer.trustDomain, store);
   if (!host.ok) return refuse(host.error);
   const { name } = host.value;
-  // A host that could not store its renewals returns with the certificate on its disk (ADR 95).
-  const issuedMs = hub.certificateExpiryOf(name) ?? notAfterMs;
-  const storedMs = hub.storedCertificateExpiryOf(name) ?? issuedMs;
-  const endedMs = storedMs === notAfterMs ? Math.max(notAfterMs, issuedMs) : notAfterMs;
-  if (returnGraceMs === 0 || clock.wallMs() - endedMs > returnGraceMs) {
+  if (isPastGrace(name, notAfterMs, deps)) {
     const date = new Date(notAfterMs).toISOString();
     return refuse(`the host's certificate expired on ${date}, which is too long ago`);
   }
+  // Lowering the membership's start would readmit earlier machines with this name.
+  if (host.value.memberSinceMs > memberSince(clock.wallMs()) + BACKDATE_MS)
+    return refuse(
+      `${name} joined at a time that is in this server's future: set the server's clock, or run \`meshctl host remove ${name}\` and join again`,
+    );
   const waitMs = deps.startedMs + HOSTS_FIRST_MS - clock.nowMs();
   if (waitMs > 0) return err({ is: "too_soon", waitMs });
-  // A host that has stored a valid certificate was not off for long, and may be rebooting. Otherwise
-  // only its last certificate is accepted, or the one before, because a renewal's response may have
-  // been lost.
-  if (storedMs > clock.wallMs() || storedMs - notAfterMs > notAfterMs - notBeforeMs)
+  if (isSuperseded(name, facts, deps))
     return refuse(
       `${name} has had newer certificates: this machine is a clone of it, or was restored`,
     );
@@ -84,5 +87,28 @@ export async function returningHost(
   const isSeenByOthers = deps.isElsewhere(name).catch(() => true); // Consul is unavailable: deny for now
   if ((await hub.cloneDetector.liveSession(name)) !== undefined || (await isSeenByOthers))
     return refuse(`another machine is connected as ${name}: this one is a clone of it`);
-  return ok({ host: host.value, issuedAtMs: issuedAt(presented) });
+  const issuedAtMs = notAfterMs > clock.wallMs() ? undefined : issuedAt(presented);
+  return ok({ host: host.value, issuedAtMs });
+}
+
+/** For the certificate on a full disk, the grace counts from the host's last renewal (ADR 95). */
+function isPastGrace(host: string, notAfterMs: number, deps: ReturningDeps): boolean {
+  const { hub, clock, returnGraceMs } = deps;
+  const isStored = hub.storedCertificateExpiryOf(host) === notAfterMs;
+  const endedMs = Math.max(notAfterMs, isStored ? (hub.certificateExpiryOf(host) ?? 0) : 0);
+  return returnGraceMs === 0 || clock.wallMs() - endedMs > returnGraceMs;
+}
+
+/**
+ * Whether the host has stored a newer certificate. If that is valid, the host may be rebooting.
+ * Otherwise the one before is accepted too, because a renewal's response may have been lost.
+ */
+function isSuperseded(
+  host: string,
+  { notBeforeMs, notAfterMs }: CertificateFacts,
+  { hub, clock }: ReturningDeps,
+): boolean {
+  const storedMs = hub.storedCertificateExpiryOf(host) ?? hub.certificateExpiryOf(host);
+  if (storedMs === undefined || storedMs === notAfterMs) return false;
+  return storedMs > clock.wallMs() || storedMs - notAfterMs > notAfterMs - notBeforeMs;
 }

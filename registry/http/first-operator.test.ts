@@ -55,7 +55,10 @@ test("the server creates an operator at start only if no valid one exists", asyn
   await put({ ...ANN, roles: ["read"] });
   await start();
   const second = tokenInFile();
-  expect(await Promise.all([first, second].map(nameOf))).toEqual(["unknown", "admin"]);
+  expect(await Promise.all([first, second].map(nameOf))).toEqual(["expired", "admin"]);
+  nowMs -= OPERATOR_TTL_DEFAULT_MS; // the clock was ahead
+  expect(await nameOf(first)).toBe("admin-previous");
+  nowMs += OPERATOR_TTL_DEFAULT_MS;
   await put(ANN);
   nowMs += OPERATOR_TTL_DEFAULT_MS;
   await start();

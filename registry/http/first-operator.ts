@@ -21,6 +21,8 @@ const TOKEN_FILE = "operator-token";
 /** Stores the hash of the token file's last content, so that its removal is detected. */
 const SEEN_FILE = "operator-token-sha256";
 const FIRST_NAME = "admin";
+/** Keeps an expired token of FIRST_NAME, which is valid again if the clock was ahead (ADR 96). */
+const PREVIOUS_NAME = "admin-previous";
 
 interface Deps {
   readonly store: Store;
@@ -64,8 +66,12 @@ export async function ensureTokenFile(
   const changed = await store.changeAccess<"made_by_another_server">((access) => {
     if (removed === undefined && access.operators.some(isValid))
       return err("made_by_another_server");
+    const expired = access.operators.find(
+      (one) => removed === undefined && one.name === name && isExpired(one, nowMs),
+    );
     return ok({
       putOperators: [
+        ...(expired === undefined ? [] : [{ ...expired, name: PREVIOUS_NAME }]),
         {
           name,
           secretSha256,

@@ -1,7 +1,8 @@
 // Authenticates a host by its client certificate.
+
 import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
+import { BACKDATE_MS } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { BACKDATE_MS } from "../../agent/pki/x509.ts";
 import { membershipIn } from "../ca/membership-serial.ts";
 import type { HostRecord, Store } from "../store/store.ts";
 import type { Peer } from "./peer.ts";
@@ -23,7 +24,8 @@ export async function hostOf(
 ): Promise<Result<HostRecord, string>> {
   if (peer.is === "none") return err("this needs the host's client certificate");
   if (peer.is === "refused") return err(`the client certificate is rejected: ${peer.reason}`);
-  if (peer.is === "expired") return err("the client certificate is rejected: it has expired");
+  if (peer.is === "expired")
+    return err("the client certificate is rejected: it has expired, or is not valid yet");
   const identity = parseSpiffeId(peer.identity);
   if (
     !identity.ok ||

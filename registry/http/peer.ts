@@ -9,8 +9,8 @@ export type Peer =
   /** No client certificate: operators and joining hosts. */
   | { readonly is: "none" }
   /**
-   * PEM, leaf first. Proves only that the peer has the key, because TLS also reports "expired" for
-   * a foreign certificate (expired-renewal.ts).
+   * A certificate that has expired or is not valid yet; PEM, leaf first. Proves only that the peer
+   * has the key, because TLS reports the same for a foreign certificate (expired-renewal.ts).
    */
   | { readonly is: "expired"; readonly chain: readonly string[] }
   /** A certificate that does not verify against the current root. */
@@ -39,7 +39,7 @@ export function peerOf(socket: TLSSocket): Peer {
   if (certificate === undefined) return { is: "none" };
   if (!socket.authorized) {
     const reason = String(socket.authorizationError);
-    return reason === "CERT_HAS_EXPIRED"
+    return reason === "CERT_HAS_EXPIRED" || reason === "CERT_NOT_YET_VALID"
       ? { is: "expired", chain: chainOf(certificate) }
       : { is: "refused", reason };
   }

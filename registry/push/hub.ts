@@ -338,6 +338,11 @@ export class Hub {
     this.#certificateExpiries.set(host, Math.max(before, expiresAtMs));
   }
 
+  /** Like noteCertificate(), but replaces a later expiry, which a wrong clock may have caused. */
+  noteIssued(host: string, expiresAtMs: number): void {
+    this.#certificateExpiries.set(host, expiresAtMs);
+  }
+
   certificateExpiryOf(host: string): number | undefined {
     return this.#certificateExpiries.get(host);
   }

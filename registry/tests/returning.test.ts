@@ -30,6 +30,7 @@ let directory: string;
 let registry: Registry;
 let operator: string;
 let aheadMs = 0;
+let wallAheadMs = 0;
 
 const issuerAt = (stateDir: string, wallMs: number): Promise<Issuer> =>
   Issuer.open(TRUST_DOMAIN, { files: new CaFiles(stateDir), nowMs: () => wallMs });
@@ -45,7 +46,7 @@ async function serve(more: Partial<RegistryConfig> = {}): Promise<void> {
       listen: { address: "127.0.0.1", port: 0 },
     },
     {
-      clock: { nowMs: () => clock.nowMs() + aheadMs, wallMs: () => clock.wallMs() },
+      clock: { nowMs: () => clock.nowMs() + aheadMs, wallMs: () => clock.wallMs() + wallAheadMs },
       timers: systemTimers(),
       log: SILENT_LOG,
     },
@@ -54,7 +55,7 @@ async function serve(more: Partial<RegistryConfig> = {}): Promise<void> {
 }
 
 beforeEach(async () => {
-  aheadMs = 0;
+  aheadMs = wallAheadMs = 0;
   directory = mkdtempSync(join(tmpdir(), "ironmesh-returning-"));
   await issuerAt(directory, Date.now() - 30 * DAY_MS); // The CA must be older than the certificates that it signed.
 });
@@ -246,4 +247,39 @@ test("with --return-grace 0s, an expired certificate renews nothing", async () =
   await serve({ returnGraceMs: 0 });
   aheadMs = HOSTS_FIRST_MS;
   expect(await renew(await certificateOf(VM1, 1.1), VM1)).toMatchObject({ status: 401 });
+});
+
+test("a host renews a certificate that a wrong clock dated in the future, but not a forged one", async () => {
+  await withMembers("vm1");
+  await serve();
+  aheadMs = HOSTS_FIRST_MS;
+  const elsewhere = mkdtempSync(join(tmpdir(), "ironmesh-other-ca-"));
+  const forged = await certificateOf(VM1, -2, elsewhere);
+  rmSync(elsewhere, { recursive: true });
+  expect(await renew(forged, VM1)).toMatchObject({ status: 401 });
+  const future = await certificateOf(VM1, -2);
+  expect(await renew(future, WEB)).toMatchObject({ status: 403 });
+  const { status, own } = await renew(future, VM1);
+  expect(status).toBe(200);
+  expect(await renew(own, VM1, WEB)).toMatchObject({ status: 200 });
+  expect(await renew(future, VM1)).toMatchObject({ status: 401 });
+});
+
+test("a server that started 400 days ahead serves hosts and its operator once its clock is set", async () => {
+  await withMembers("vm1");
+  const host = await certificateOf(VM1, 0);
+  const certificateLifetimeMs = 30_000; // so that the server checks its certificate every 3 s
+  await serve({ certificateLifetimeMs });
+  const token = operator;
+  await registry.close();
+  wallAheadMs = 400 * DAY_MS;
+  await serve({ certificateLifetimeMs });
+  await expect(renew(host, VM1)).rejects.toThrow("not yet valid");
+  wallAheadMs = 0;
+  const { own } = await eventually("the host renews", () =>
+    renew(host, VM1).catch(() => undefined),
+  );
+  expect(await renew(own, WEB)).toMatchObject({ status: 200 });
+  const status = await apiRequest(registry, "GET", "/v1/status", undefined, { operator: token });
+  expect(status.status).toBe(200);
 });

@@ -2,14 +2,14 @@
 import { beforeEach, expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { CertificateRequest } from "../../api/session/session.ts";
-import { SeededRandom } from "../../base/clock.ts";
+import { BACKDATE_MS, SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { TrustBundle } from "../../pki/trust-bundle.ts";
 import { createRoot } from "../../pki/x509.ts";
 import type { RequestFailure } from "../client/server-client.ts";
-import { CertificateRenewer, RETRY_MAX_MS } from "./certificate-renewer.ts";
-import type { IssuedIdentity } from "./identity-files.ts";
+import { CertificateRenewer, POLL_INTERVAL_MS, RETRY_MAX_MS } from "./certificate-renewer.ts";
+import type { StoredIdentity } from "./identity-files.ts";
 
 const HOUR = 3_600_000;
 const LIFETIME = 24 * HOUR;
@@ -25,11 +25,13 @@ const root = (await createRoot({ trustDomain: "mesh.test", nowMs: 0, lifetimeMs:
  */
 class World {
   readonly clock = new VirtualClock();
-  readonly disk = new Map<string, IssuedIdentity>();
+  readonly disk = new Map<string, StoredIdentity>();
   readonly requests: string[][] = [];
   readonly emitted: string[][] = [];
   response: "issue" | "unreachable" | "too soon" | "deny B" | "wrong" = "issue";
   keys = 0;
+  /** False if only the host's clock is wrong. */
+  sharesClock = true;
   renewer = this.open();
 
   open(): CertificateRenewer {
@@ -47,9 +49,7 @@ class World {
         maker: {
           createCsr: async (identity) => ({ csrPem: identity, keyPem: `key ${++this.keys}` }),
           check: async ({ identity }, [leaf]) =>
-            leaf === `certificate of ${identity}`
-              ? ok({ notAfterMs: this.clock.wallMs() + LIFETIME })
-              : err("it is for another"),
+            leaf === `certificate of ${identity}` ? ok(this.#validity()) : err("it is for another"),
         },
         trust,
         clock: this.clock,
@@ -61,6 +61,11 @@ class World {
         onTrust() {},
       },
     );
+  }
+
+  #validity() {
+    const signedAtMs = this.clock.wallMs() - (this.sharesClock ? 0 : this.clock.wallAheadMs);
+    return { notBeforeMs: signedAtMs - BACKDATE_MS, notAfterMs: signedAtMs + LIFETIME };
   }
 
   #post({ csrs }: CertificateRequest): Result<unknown, RequestFailure> {
@@ -85,13 +90,12 @@ class World {
   /** Starts as a joined host, with the host's own identity on disk. */
   async start(): Promise<void> {
     const issuedAtMs = this.clock.wallMs();
-    const notAfterMs = issuedAtMs + LIFETIME;
     this.disk.set(HOST, {
       identity: HOST,
       certificates: ["c"],
       keyPem: "key 0",
       issuedAtMs,
-      notAfterMs,
+      ...this.#validity(),
     });
     await this.renewer.boot();
     this.renewer.start();
@@ -235,4 +239,55 @@ test("a restart uses the stored certificates and requests none that is not due",
   await settled();
   expect(again.identities.map(({ keyPem }) => keyPem)).toEqual(["key 0", "key 1"]);
   expect(world.requests).toHaveLength(1);
+});
+
+for (const [side, aheadMs] of [
+  ["ahead", 2 * LIFETIME],
+  ["behind", -2 * LIFETIME],
+] as const) {
+  test(`after a minute with a clock that was two days ${side}, renewal is on time`, async () => {
+    world.response = "unreachable"; // the server's certificate looks invalid
+    world.clock.wallAheadMs = aheadMs;
+    await world.pass(60_000, 1_000);
+    world.clock.wallAheadMs = 0;
+    world.response = "issue";
+    world.requests.length = 0;
+    await world.pass(0.49 * LIFETIME, 600_000);
+    expect(world.requests).toEqual([]);
+    await world.pass(0.13 * LIFETIME, 600_000);
+    expect(world.requests).toEqual([[HOST]]);
+  });
+
+  test(`a certificate from clocks that were two days ${side} gives way to the previous one, also after a restart`, async () => {
+    world.clock.wallAheadMs = aheadMs;
+    await world.pass(2 * POLL_INTERVAL_MS, 1_000);
+    expect(world.renewer.own?.keyPem).toBe("key 1");
+    world.response = "unreachable";
+    world.clock.wallAheadMs = 0;
+    await world.pass(POLL_INTERVAL_MS, 1_000);
+    expect(world.emitted.at(-1)).toEqual([`${HOST} key 0`]);
+    const restarted = world.open();
+    await restarted.boot();
+    expect(restarted.own?.keyPem).toBe("key 0");
+    world.response = "issue";
+    await world.pass(RETRY_MAX_MS, 1_000);
+    expect(world.disk.get(HOST)?.previous?.keyPem).toBe("key 0");
+    expect(world.renewer.own?.notAfterMs).toBeGreaterThan(world.clock.wallMs() + LIFETIME / 2);
+    expect(world.renewer.own?.notBeforeMs).toBeLessThan(world.clock.wallMs());
+  });
+}
+
+test("a host whose clock is 16 hours ahead renews once, not in a loop", async () => {
+  world.sharesClock = false;
+  world.clock.wallAheadMs = 16 * HOUR;
+  await world.pass(HOUR);
+  expect(world.requests).toEqual([[HOST]]);
+});
+
+test("a host whose clock falls behind renews after half the lifetime has really passed", async () => {
+  await world.pass(0.4 * LIFETIME, 600_000);
+  world.sharesClock = false;
+  world.clock.wallAheadMs = -0.39 * LIFETIME;
+  await world.pass(0.22 * LIFETIME, 600_000);
+  expect(world.requests[0]).toEqual([HOST]);
 });

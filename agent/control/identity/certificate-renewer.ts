@@ -7,17 +7,23 @@
 //
 // A rejected batch is retried one identity at a time, so that one identity outside the grant does
 // not block the others.
+//
+// A corrected clock heals everything (ADR 96). No wall time is scheduled: each poll compares the
+// certificates with the clock, and retries use monotonic time. The previous certificate is kept,
+// and is used while only it is valid.
 
 import { hostIdentity } from "../../api/schema/spiffe.ts";
 import type { CertificateRequest, CertificateResponse } from "../../api/session/session.ts";
 import { Backoff } from "../../base/backoff.ts";
-import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
+import { BACKDATE_MS, type Clock, type Random, type Timer, type Timers } from "../../base/clock.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { TrustBundle } from "../../pki/trust-bundle.ts";
 import type { RequestFailure, ServerClient } from "../client/server-client.ts";
-import type { IdentityFiles, IssuedIdentity } from "./identity-files.ts";
+import type { IdentityFiles, IssuedIdentity, StoredIdentity } from "./identity-files.ts";
+
+export type Validity = Pick<IssuedIdentity, "notBeforeMs" | "notAfterMs">;
 
 /** The lazily loaded parts of pki. Starting from disk needs none of them. */
 export interface CertificateMaker {
@@ -27,7 +33,7 @@ export interface CertificateMaker {
     request: { readonly identity: string; readonly keyPem: string },
     certificates: readonly string[],
     roots: readonly string[],
-  ): Promise<Result<{ readonly notAfterMs: number }, string>>;
+  ): Promise<Result<Validity, string>>;
 }
 
 export interface IdentityConfig {
@@ -55,11 +61,10 @@ export interface IdentityDeps {
 export const CSRS_PER_REQUEST_MAX = 64;
 export const RETRY_BASE_MS = 1_000;
 export const RETRY_MAX_MS = 60_000;
-/**
- * Timers use monotonic time and certificates use wall time. Polling at this interval limits the
- * drift.
- */
-export const POLL_INTERVAL_MS = 60_000;
+/** The longest time until the renewer notices that the clock was set. */
+export const POLL_INTERVAL_MS = 5_000;
+/** A change of the wall clock by more than this ends the backoff. */
+const CLOCK_STEP_MS = 60_000;
 /**
  * Spreads the renewals of hosts that joined together over this share of the lifetime, after its
  * midpoint.
@@ -70,12 +75,22 @@ const ALARM_MS = 3_600_000;
 
 interface Wanted {
   current: IssuedIdentity | undefined;
-  /** Wall time of the next renewal, or of the first request. */
-  dueAtMs: number;
+  previous: IssuedIdentity | undefined;
+  /** `current` or `previous`, as of the last poll. */
+  inUse: IssuedIdentity | undefined;
+  /** Renewal is due at this wall time, which follows from the certificate's dates. */
+  renewAtWallMs: number;
+  /** Renewal is also due at this monotonic time, in case the wall clock is behind. */
+  renewAtMs: number;
+  /** The earliest next attempt; monotonic. */
+  retryAtMs: number;
   readonly backoff: Backoff;
-  /** Earliest retry, from the server's Retry-After. */
+  /** Earliest retry, from the server's Retry-After; monotonic. */
   notBeforeMs: number;
 }
+
+const isValid = (one: Validity | undefined, wallMs: number): boolean =>
+  one !== undefined && one.notBeforeMs <= wallMs && wallMs <= one.notAfterMs;
 
 export class CertificateRenewer {
   readonly #config: IdentityConfig;
@@ -83,6 +98,8 @@ export class CertificateRenewer {
   readonly #own: string;
   readonly #wanted = new Map<string, Wanted>();
   #timer: Timer | undefined;
+  /** Wall time minus monotonic time at the last poll. */
+  #clockOffsetMs: number | undefined;
   #isRequesting = false;
   #isStarted = false;
   /** Resolves the latest setIdentities(). */
@@ -99,16 +116,16 @@ export class CertificateRenewer {
   }
 
   get identities(): readonly IssuedIdentity[] {
-    const own = this.#wanted.get(this.#own)?.current;
-    const others = [...this.#wanted.values()].flatMap(({ current }) =>
-      current === undefined || current.identity === this.#own ? [] : [current],
+    const { own } = this;
+    const others = [...this.#wanted.values()].flatMap(({ inUse }) =>
+      inUse === undefined || inUse.identity === this.#own ? [] : [inUse],
     );
     return own === undefined ? others : [own, ...others];
   }
 
   /** The host's own identity, which is presented to the config server. */
   get own(): IssuedIdentity | undefined {
-    return this.#wanted.get(this.#own)?.current;
+    return this.#wanted.get(this.#own)?.inUse;
   }
 
   /**
@@ -116,7 +133,7 @@ export class CertificateRenewer {
    * Sends no request.
    */
   async boot(): Promise<void> {
-    for (const current of await this.#deps.files.load()) this.#install(current);
+    for (const stored of await this.#deps.files.load()) this.#install(stored);
     if (!this.#wanted.has(this.#own)) this.#want(this.#own);
     this.#deps.onIdentities(this.identities);
   }
@@ -136,8 +153,7 @@ export class CertificateRenewer {
    * Renews all certificates now, for example after a key leak or a CA change. Returns their number.
    */
   renewAll(): number {
-    const nowMs = this.#deps.clock.wallMs();
-    for (const wanted of this.#wanted.values()) wanted.dueAtMs = nowMs;
+    for (const wanted of this.#wanted.values()) wanted.renewAtMs = wanted.retryAtMs = 0;
     this.#poll();
     return this.#wanted.size;
   }
@@ -168,12 +184,15 @@ export class CertificateRenewer {
    * A new version may contain the missing grant, so workloads without a certificate retry at once.
    */
   #retrySoon(): void {
-    const nowMs = this.#deps.clock.wallMs();
-    for (const wanted of this.#wanted.values()) {
-      if (wanted.current !== undefined || wanted.dueAtMs <= nowMs + RETRY_BASE_MS) continue;
-      wanted.backoff.reset();
-      wanted.dueAtMs = Math.max(wanted.notBeforeMs, nowMs + RETRY_BASE_MS);
-    }
+    for (const wanted of this.#wanted.values())
+      if (wanted.current === undefined) this.#endBackoff(wanted);
+  }
+
+  #endBackoff(wanted: Wanted): void {
+    const soonMs = this.#deps.clock.nowMs() + RETRY_BASE_MS;
+    if (wanted.retryAtMs <= soonMs) return;
+    wanted.backoff.reset();
+    wanted.retryAtMs = Math.max(wanted.notBeforeMs, soonMs);
   }
 
   #settle(): void {
@@ -185,31 +204,77 @@ export class CertificateRenewer {
 
   #want(identity: string): void {
     const backoff = new Backoff({ baseMs: RETRY_BASE_MS, maxMs: RETRY_MAX_MS }, this.#deps.random);
-    const dueAtMs = this.#deps.clock.wallMs();
-    this.#wanted.set(identity, { current: undefined, dueAtMs, backoff, notBeforeMs: 0 });
+    this.#wanted.set(identity, {
+      current: undefined,
+      previous: undefined,
+      inUse: undefined,
+      renewAtWallMs: 0,
+      renewAtMs: 0,
+      retryAtMs: 0,
+      backoff,
+      notBeforeMs: 0,
+    });
   }
 
-  #install(current: IssuedIdentity): void {
+  /** `isNew`: the certificate has just been issued. */
+  #install({ previous, ...current }: StoredIdentity, isNew = false): void {
     if (!this.#wanted.has(current.identity)) this.#want(current.identity);
     const wanted = this.#wanted.get(current.identity);
     if (wanted === undefined) return;
-    const lifetimeMs = current.notAfterMs - current.issuedAtMs;
+    const { clock, random } = this.#deps;
+    const signedAtMs = Math.min(current.issuedAtMs, current.notBeforeMs + BACKDATE_MS);
+    const afterMs = (current.notAfterMs - signedAtMs) * (0.5 + JITTER_SHARE * random.unit());
+    // If a new certificate looks due, this clock is ahead, and another renewal would not help.
+    const isClockAhead = isNew && signedAtMs + afterMs <= clock.wallMs();
     wanted.current = current;
-    wanted.dueAtMs =
-      current.issuedAtMs + lifetimeMs * (0.5 + JITTER_SHARE * this.#deps.random.unit());
+    wanted.previous = previous;
+    wanted.renewAtWallMs = isClockAhead ? current.notAfterMs : signedAtMs + afterMs;
+    wanted.renewAtMs = clock.nowMs() + afterMs;
+    wanted.retryAtMs = isNew ? clock.nowMs() + RETRY_BASE_MS : 0;
     wanted.backoff.reset();
+    this.#choose(wanted);
+  }
+
+  /** Selects the certificate to use. Returns true if the selection has changed. */
+  #choose(wanted: Wanted): boolean {
+    const { current, previous, inUse } = wanted;
+    const wallMs = this.#deps.clock.wallMs();
+    wanted.inUse = !isValid(current, wallMs) && isValid(previous, wallMs) ? previous : current;
+    return wanted.inUse !== inUse;
+  }
+
+  /** Time until the next request for this identity. It is due if the result is not positive. */
+  #dueInMs({ current, renewAtWallMs, renewAtMs, retryAtMs }: Wanted): number {
+    const [nowMs, wallMs] = [this.#deps.clock.nowMs(), this.#deps.clock.wallMs()];
+    const leftMs = isValid(current, wallMs)
+      ? Math.min(renewAtWallMs - wallMs, renewAtMs - nowMs)
+      : 0;
+    return Math.max(leftMs, retryAtMs - nowMs);
+  }
+
+  /** Adapts the selection and the backoff to the current wall time. */
+  #followClock(): void {
+    const { clock, onIdentities } = this.#deps;
+    const all = [...this.#wanted.values()];
+    const offsetMs = clock.wallMs() - clock.nowMs();
+    if (Math.abs(offsetMs - (this.#clockOffsetMs ?? offsetMs)) > CLOCK_STEP_MS)
+      for (const wanted of all) this.#endBackoff(wanted);
+    this.#clockOffsetMs = offsetMs;
+    if (all.filter((wanted) => this.#choose(wanted)).length > 0) onIdentities(this.identities);
   }
 
   /** Requests the certificates that are due, and schedules the next check. */
   #poll(): void {
     if (!this.#isStarted || this.#isRequesting) return;
     this.#timer?.cancel();
-    const nowMs = this.#deps.clock.wallMs();
-    // With an expired host certificate (after days powered off), the server renews only the host's
+    this.#followClock();
+    // Without a valid host certificate (after days powered off), the server renews only the host's
     // own identity. That certificate then authenticates the other requests.
-    const isExpired = (this.own?.notAfterMs ?? nowMs) < nowMs;
-    const open = [...this.#wanted].filter(([identity]) => !isExpired || identity === this.#own);
-    const due = open.filter(([, { dueAtMs }]) => dueAtMs <= nowMs).map(([identity]) => identity);
+    const isOwnFirst = this.own !== undefined && !isValid(this.own, this.#deps.clock.wallMs());
+    const open = [...this.#wanted]
+      .filter(([identity]) => !isOwnFirst || identity === this.#own)
+      .map(([identity, wanted]) => [identity, this.#dueInMs(wanted)] as const);
+    const due = open.filter(([, inMs]) => inMs <= 0).map(([identity]) => identity);
     if (due.length > 0) {
       this.#isRequesting = true;
       this.#renew(due.slice(0, CSRS_PER_REQUEST_MAX))
@@ -220,7 +285,7 @@ export class CertificateRenewer {
         });
       return;
     }
-    const nextMs = Math.min(...open.map(([, { dueAtMs }]) => dueAtMs - nowMs));
+    const nextMs = Math.min(...open.map(([, inMs]) => inMs));
     this.#timer = this.#deps.timers.after(Math.min(POLL_INTERVAL_MS, nextMs), () => this.#poll());
   }
 
@@ -269,11 +334,13 @@ export class CertificateRenewer {
         this.#postpone([identity], `the issued certificate is invalid: ${checked.error}`);
         continue;
       }
-      if (!this.#wanted.has(identity)) continue; // its workload was removed meanwhile
+      const wanted = this.#wanted.get(identity);
+      if (wanted === undefined) continue; // its workload was removed meanwhile
       const { notAfterMs } = checked.value;
-      const current = { identity, certificates, keyPem, issuedAtMs: clock.wallMs(), notAfterMs };
-      this.#install(current);
-      files.write(current);
+      const dates = { issuedAtMs: clock.wallMs(), ...checked.value };
+      const issued = { identity, certificates, keyPem, ...dates, previous: wanted.inUse };
+      this.#install(issued, true);
+      files.write(issued);
       count++;
       this.#deps.log.info("certificate issued", {
         identity,
@@ -297,13 +364,13 @@ export class CertificateRenewer {
   }
 
   #postpone(identities: readonly string[], reason: string, waitMinMs = 0): void {
-    const nowMs = this.#deps.clock.wallMs();
+    const [nowMs, wallMs] = [this.#deps.clock.nowMs(), this.#deps.clock.wallMs()];
     for (const identity of identities) {
       const wanted = this.#wanted.get(identity);
       if (wanted === undefined) continue;
       wanted.notBeforeMs = nowMs + waitMinMs;
-      wanted.dueAtMs = nowMs + Math.max(waitMinMs, wanted.backoff.nextMs());
-      const leftMs = (wanted.current?.notAfterMs ?? nowMs) - nowMs;
+      wanted.retryAtMs = nowMs + Math.max(waitMinMs, wanted.backoff.nextMs());
+      const leftMs = (wanted.inUse?.notAfterMs ?? wallMs) - wallMs;
       const level = wanted.current !== undefined && leftMs < ALARM_MS ? "error" : "warn";
       const serving =
         wanted.current === undefined

@@ -1,7 +1,7 @@
 // Creates CSRs and verifies issued certificates. The pki modules are loaded at the first
 // certificate request, not at startup.
 import { err, ok, type Result } from "../../base/result.ts";
-import type { CertificateMaker } from "./certificate-renewer.ts";
+import type { CertificateMaker, Validity } from "./certificate-renewer.ts";
 
 export class PkiCertificateMaker implements CertificateMaker {
   readonly #trustDomain: string;
@@ -20,7 +20,7 @@ export class PkiCertificateMaker implements CertificateMaker {
     request: { readonly identity: string; readonly keyPem: string },
     certificates: readonly string[],
     roots: readonly string[],
-  ): Promise<Result<{ notAfterMs: number }, string>> {
+  ): Promise<Result<Validity, string>> {
     const { createPrivateKey, X509Certificate } = await import("node:crypto");
     const { verifyChain, readCertificate } = await import("../../pki/verify-chain.ts");
     const trust = { trustDomain: this.#trustDomain, roots };
@@ -30,6 +30,7 @@ export class PkiCertificateMaker implements CertificateMaker {
     const [leaf = ""] = certificates;
     if (!new X509Certificate(leaf).checkPrivateKey(createPrivateKey(request.keyPem)))
       return err("it is for another key");
-    return ok({ notAfterMs: readCertificate(leaf)?.notAfterMs ?? 0 });
+    const { notBeforeMs = 0, notAfterMs = 0 } = readCertificate(leaf) ?? {};
+    return ok({ notBeforeMs, notAfterMs });
   }
 }

@@ -15,13 +15,19 @@ export interface IssuedIdentity {
   readonly keyPem: string;
   /** When the certificate was received, by this host's wall clock. */
   readonly issuedAtMs: number;
+  readonly notBeforeMs: number;
   readonly notAfterMs: number;
 }
 
+export interface StoredIdentity extends IssuedIdentity {
+  /** The certificate that was in use before, for the case that a wrong clock dated this one. */
+  readonly previous?: IssuedIdentity | undefined;
+}
+
 export interface IdentityFiles {
-  load(): Promise<readonly IssuedIdentity[]>;
+  load(): Promise<readonly StoredIdentity[]>;
   /** Does not wait for the disk. See StateFiles. */
-  write(issued: IssuedIdentity): void;
+  write(issued: StoredIdentity): void;
   remove(identity: string): void;
 }
 
@@ -37,10 +43,10 @@ export class DiskIdentityFiles implements IdentityFiles {
     this.#log = deps.log;
   }
 
-  async load(): Promise<readonly IssuedIdentity[]> {
+  async load(): Promise<readonly StoredIdentity[]> {
     // A read-only file system must not prevent the start.
     await removeDrafts(join(this.#files.directory, DIRECTORY)).catch(() => undefined);
-    const found: IssuedIdentity[] = [];
+    const found: StoredIdentity[] = [];
     for (const name of await this.#files.names(DIRECTORY)) {
       const path = `${DIRECTORY}/${name}`;
       if (!name.endsWith(".json") || !this.#files.has(path)) continue;
@@ -52,7 +58,7 @@ export class DiskIdentityFiles implements IdentityFiles {
     return found;
   }
 
-  write(issued: IssuedIdentity): void {
+  write(issued: StoredIdentity): void {
     void this.#files.store(identityPath(issued.identity), textOf(issued));
   }
 
@@ -76,9 +82,11 @@ export async function readStoredExpiry(
 
 const textOf = (issued: IssuedIdentity): string => `${JSON.stringify(issued)}\n`;
 
-function parseIdentity(text: string | undefined): IssuedIdentity | undefined {
+function parseIdentity(text: string | undefined): StoredIdentity | undefined {
   try {
-    return checked(JSON.parse(text ?? ""));
+    const value = JSON.parse(text ?? "") as { readonly previous?: unknown };
+    const [current, previous] = [checked(value), checked(value.previous)];
+    return current && previous?.identity === current.identity ? { ...current, previous } : current;
   } catch {
     return undefined;
   }
@@ -95,7 +103,7 @@ export function identityPath(identity: string): string {
 }
 
 function checked(value: unknown): IssuedIdentity | undefined {
-  const { identity, certificates, keyPem, issuedAtMs, notAfterMs } = (value ?? {}) as {
+  const { identity, certificates, keyPem, issuedAtMs, notBeforeMs, notAfterMs } = (value ?? {}) as {
     [name: string]: unknown;
   };
   if (typeof identity !== "string" || !parseSpiffeId(identity).ok || typeof keyPem !== "string")
@@ -103,5 +111,6 @@ function checked(value: unknown): IssuedIdentity | undefined {
   if (!Array.isArray(certificates) || !certificates.every((pem) => typeof pem === "string"))
     return undefined;
   if (typeof issuedAtMs !== "number" || typeof notAfterMs !== "number") return undefined;
-  return { identity, certificates, keyPem, issuedAtMs, notAfterMs };
+  if (typeof notBeforeMs !== "number") return undefined;
+  return { identity, certificates, keyPem, issuedAtMs, notBeforeMs, notAfterMs };
 }

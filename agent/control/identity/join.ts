@@ -226,11 +226,10 @@ async function joinBy(
   }
   const { certificates } = response;
   const issuedAtMs = deps.wallMs();
-  const { notAfterMs } = checked.value;
   await writeTrust(stateDir, { trustDomain, roots });
   // A host that rejoins may have a different CA or grant, so its old certificates are discarded.
   await rm(join(stateDir, "identities"), { recursive: true, force: true });
-  await writeIdentity(stateDir, { identity, certificates, keyPem, issuedAtMs, notAfterMs });
+  await writeIdentity(stateDir, { identity, certificates, keyPem, issuedAtMs, ...checked.value });
   const state = { host: token.host, trustDomain, servers: token.servers, joinedAtMs: issuedAtMs };
   await writeHostState(stateDir, state); // last, because this file marks the host as joined
   await forgetAttempt(stateDir);

@@ -1,5 +1,6 @@
 // API routes for hosts: join once with a token, then renew certificates and send reports with the
 // resulting identity.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
@@ -18,9 +19,9 @@ import {
   type SelfResponse,
 } from "../../../agent/api/session/session.ts";
 import type { Clock, Timers } from "../../../agent/base/clock.ts";
+import { BACKDATE_MS } from "../../../agent/base/clock.ts";
 import { parseListenAddress } from "../../../agent/base/net/listen-address.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { BACKDATE_MS } from "../../../agent/pki/x509.ts";
 import type { IssueRefusal, Issuer } from "../../ca/issuer.ts";
 import { hashOfSecret } from "../../ca/secrets.ts";
 import {
@@ -237,7 +238,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   const joined = await deps.joins.add(use, token.createdBy); // authoritative: others may have used the token meanwhile
   if (!joined.ok) return refuseJoin(c, joined.error, host);
   if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a retried join
-  hub.noteCertificate(host, issued.value.notAfterMs);
+  hub.noteIssued(host, issued.value.notAfterMs);
   hub.cloneDetector.forget(host); // a machine that was a clone of this host now owns the name
   return c.json({
     host: joined.value.name,
@@ -373,7 +374,7 @@ async function issueAll(
       return refuse(c, 403, one.error, `csrs[${i}]: ${reason}`, { hint, problems });
     }
     const { identity, certificates, notAfterMs } = one.value;
-    if (identity === own && !isForMetrics) hub.noteCertificate(host.name, notAfterMs);
+    if (identity === own && !isForMetrics) hub.noteIssued(host.name, notAfterMs);
     issued.push({ identity, certificates });
   }
   return c.json({ issued, trustBundle: issuer.trustBundle } satisfies CertificateResponse);

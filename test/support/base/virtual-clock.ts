@@ -16,13 +16,15 @@ export class VirtualClock implements Clock, Timers {
   readonly #wheels: TimerWheel[] = [];
   #nowMs = 1_000;
   #nextSequence = 0;
+  /** How far the wall clock is ahead. Timers ignore it. */
+  wallAheadMs = 0;
 
   nowMs(): number {
     return this.#nowMs;
   }
 
   wallMs(): number {
-    return EPOCH_MS + this.#nowMs;
+    return EPOCH_MS + this.#nowMs + this.wallAheadMs;
   }
 
   /** Runs the task at the latest time that `slackMs` allows. */
