@@ -1,8 +1,8 @@
 // Restores the conntrack entries of container connections after a flush (`conntrack -F`). Without
-// an entry, packets are not redirected. The container's would leave in plaintext, and the agent's
+// an entry, packets are not redirected. The guard would reset the container's, and the agent's
 // would come from an address unknown to the container. The kernel queues such packets to the agent
 // (agent/redirect/plan/containers.ts), which recreates the entries of its own connections. Other
-// connections predate the redirect and pass.
+// packets go on to the guard, which passes only listed connections.
 //
 // A container may have several connections from one port, and the redirect changes the port of the
 // later ones. All threads are therefore queried for a packet's owner.

@@ -5,20 +5,19 @@ import type { Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
 import { Serial } from "../base/serial.ts";
-import type { ConntrackSocket } from "../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../os/process/exec.ts";
 import type { ReportedCalls } from "../os/tcp/original-destinations.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { chooseBackend } from "./backends/apply.ts";
 import { routeDevices } from "./backends/device-routes.ts";
 import { DriftDetector, type KernelRules } from "./drift-detector.ts";
-import { applyGuarded, type Growth } from "./guard/apply.ts";
+import { applyGuarded, type Growth, type GuardConntrack } from "./guard/apply.ts";
 import { resetBypasses } from "./guard/bypasses.ts";
 import type { SupportedInput } from "./guard/capabilities.ts";
 import { restoreConntrackEntries } from "./guard/conntrack-restore.ts";
 import { OpenPorts } from "./guard/fail-open-ports.ts";
 import { FIREWALLD } from "./guard/firewalld.ts";
-import { restrictToSupported } from "./guard/guard.ts";
+import { restartGrace, restrictToSupported } from "./guard/guard.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import { listRefused } from "./guard/refused.ts";
 import { isRemoved } from "./guard/removal.ts";
@@ -54,7 +53,7 @@ const SLOW_POLL_MS = 10_000;
 
 export interface RedirectReconcilerDeps {
   readonly kernel: KernelRules;
-  readonly conntrack: Pick<ConntrackSocket, "restore" | "has" | "deleteUnreplied">;
+  readonly conntrack: GuardConntrack;
   /** Connections of local programs that were redirected to this agent. */
   redirectedCalls(): Promise<ReportedCalls>;
   hostAddresses(): readonly string[];
@@ -88,7 +87,8 @@ export class RedirectReconciler {
   /** The host's addresses when the device routes were last updated. */
   #addresses = "";
   #isStopped = false;
-  #isRestoringConntrack = false;
+  /** `again`: another packet was dropped after the running search had begun. */
+  #conntrackRestore: "idle" | "running" | "again" = "idle";
   /** The last config version that it began to apply. */
   #version = "";
   /** See GuardResult. */
@@ -264,27 +264,31 @@ export class RedirectReconciler {
   }
 
   async #restoreConntrack(): Promise<void> {
-    if (this.#applied === undefined || this.#isRestoringConntrack) return;
-    this.#isRestoringConntrack = true;
+    const isIdle = this.#conntrackRestore === "idle";
+    this.#conntrackRestore = "again";
+    if (!isIdle) return;
+    while (this.#conntrackRestore === "again") {
+      this.#conntrackRestore = "running";
+      if (this.#applied !== undefined) await this.#restoreEntries(this.#applied.whole());
+    }
+    this.#conntrackRestore = "idle";
+  }
+
+  async #restoreEntries(plan: RedirectPlan): Promise<void> {
     const { conntrack, hostAddresses, log } = this.#deps;
     const known = {
-      own: ["127.0.0.1", "::1", ...hostAddresses()],
+      own: hostAddresses(),
       redirected: () => this.#deps.redirectedCalls(),
     };
-    const done = await restoreConntrackEntries(
-      conntrack,
-      this.#applied.whole(),
-      known,
-      this.#runner,
-    );
-    this.#isRestoringConntrack = false;
+    const done = await restoreConntrackEntries(conntrack, plan, known, this.#runner);
     if (!done.ok) {
-      log.error("cannot restore lost conntrack entries; their connections hang", {
+      log.error("cannot restore lost conntrack entries; the guard resets their connections", {
         reason: done.error,
       });
       return;
     }
     const { redirected, cut } = done.value;
+    if (redirected > 0) await restartGrace(this.#guardOwner, this.#runner);
     if (redirected > 0)
       log.warn("restored lost conntrack entries (conntrack -F?); their connections continue", {
         connections: redirected,

@@ -10,6 +10,7 @@ import {
 } from "../../agent/redirect/backends/apply.ts";
 import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
 import { applyGuard } from "../../agent/redirect/guard/guard.ts";
+import { NO_OLDER } from "../../agent/redirect/guard/ruleset.ts";
 import type { AddressPort } from "../../agent/redirect/plan/input.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
@@ -132,7 +133,7 @@ function suite(backend: Backend): void {
     await lab.runner.run("ip link add bridge0 type bridge".split(" "));
     before = await lab.dump();
     expect(await applyRedirect(plan, lab.runner)).toEqual({ ok: true, value: { changed: true } });
-    expect((await applyGuard(plan, lab.guard, lab.runner)).ok).toBe(true);
+    expect((await applyGuard(plan, NO_OLDER, lab.guard, lab.runner)).ok).toBe(true);
     await agentListens();
   });
   afterAll(() => lab.down());
@@ -373,7 +374,7 @@ function suite(backend: Backend): void {
     );
     await ofPeer.run(["nft", "delete", "table", "inet", "probe"]);
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
-    expect((await applyGuard(plan, lab.guard, lab.runner)).ok).toBe(true);
+    expect((await applyGuard(plan, NO_OLDER, lab.guard, lab.runner)).ok).toBe(true);
   });
 
   test("with the redirect's rules flushed, a container's published port receives only the agent's datagrams", async () => {

@@ -4,6 +4,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyRedirect, redirectStatus } from "../../agent/redirect/backends/apply.ts";
 import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
 import { applyGuard } from "../../agent/redirect/guard/guard.ts";
+import { NO_OLDER } from "../../agent/redirect/guard/ruleset.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,
@@ -55,7 +56,7 @@ function suite(backend: Backend): void {
     await forwarder.send({ act: "resolver", addresses: LOCAL, data: ORDINARY });
     before = await lab.dump();
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
-    expect((await applyGuard(plan, lab.guard, lab.runner)).ok).toBe(true);
+    expect((await applyGuard(plan, NO_OLDER, lab.guard, lab.runner)).ok).toBe(true);
     await startAgent();
   });
   afterAll(() => lab.down());

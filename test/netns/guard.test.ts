@@ -228,6 +228,19 @@ function suite(backend: Backend): void {
     await apply();
   });
 
+  test("a connection that NOTRACK takes out of the redirect is reset", async () => {
+    const hold = { act: "hold", name: "untracked", address: PEER.ip, port: PEER_PORT };
+    process.kill(agent.pid as number, "SIGSTOP"); // otherwise it would close the connection
+    expect(await unmanaged.send<string>(hold)).toBe("connected");
+    const chain = `chain first { type filter hook output priority raw; tcp dport ${PEER_PORT} notrack; }`;
+    await run(`nft table inet untracked { ${chain}; }`);
+    const counted = await refused();
+    const outcome = await unmanaged.send({ act: "exchange", name: "untracked", text: "secret" });
+    process.kill(agent.pid as number, "SIGCONT");
+    await run("nft delete table inet untracked");
+    expect([outcome, await refused()]).toEqual(["reset", counted + 1]);
+  });
+
   test("the guard survives `nft flush ruleset`", async () => {
     await run("nft flush ruleset");
     if (backend.variant === "legacy") await emptyNat();

@@ -98,7 +98,12 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
           generation: () => undefined,
           fingerprint: () => () => undefined,
         },
-        conntrack: { restore: () => "known", has: () => true, deleteUnreplied: () => 0 },
+        conntrack: {
+          restore: () => "known",
+          lookup: () => "direct",
+          listDirect: () => [],
+          deleteUnreplied: () => 0,
+        },
         redirectedCalls: async () => ({ calls: [], isWhole: true }),
         hostAddresses: () => [],
         log: SILENT_LOG,

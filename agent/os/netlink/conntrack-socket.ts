@@ -1,6 +1,8 @@
 // Reads and changes conntrack's TCP entries over netlink (linux/netfilter/nfnetlink_conntrack.h).
 // Equivalent to `conntrack -I` and `conntrack -D`, which most hosts do not have installed.
 //   restore          recreates the lost entry of an established connection, with its redirect
+//   lookup           tells whether a connection has an entry, and whether its destination is translated
+//   listDirect       lists the open connections whose destination is not translated
 //   originalPort     finds the source port of a connection before the redirect changed it
 //   delete           removes a finished connection, so that its port can be reused
 //   deleteUnreplied  removes connections without a reply, so that their next packet is evaluated as a first one
@@ -48,6 +50,8 @@ const ZONE = 18;
 const STATUS_MASK = 26;
 const TCP = 6;
 const ESTABLISHED = 3;
+/** TCP_CONNTRACK_TIME_WAIT, TCP_CONNTRACK_CLOSE */
+const ENDED_STATES = [7, 8];
 /** IP_CT_TCP_FLAG_SACK_PERM, IP_CT_TCP_FLAG_BE_LIBERAL */
 const LIBERAL = 0x0a;
 /**
@@ -70,7 +74,7 @@ const TIMEOUT_SECONDS = 3_600;
 const REQUEST_BYTES = 3_072;
 /** The kernel returns at most this much per read. */
 const RESPONSE_BYTES = 32_768;
-/** 64 MB of entries. Kernels before 5.15 also list the replied ones. */
+/** 64 MB of entries. Kernels before 5.15 ignore the filter by status. */
 const LIST_READS_MAX = 2_048;
 
 export interface End {
@@ -78,22 +82,23 @@ export interface End {
   readonly port: number;
 }
 
-export interface TrackedConnection {
+/** A connection as its client program sees it. */
+export interface ConnectionEnds {
   readonly from: End;
   /** The destination that the program dialled. */
   readonly to: End;
+}
+
+export interface TrackedConnection extends ConnectionEnds {
   /** Undefined if the connection is not redirected. */
   readonly redirectedTo: End | undefined;
   /** The source as seen at the redirect target. Defaults to `from`. */
   readonly seenFrom?: End | undefined;
 }
 
-/** A conntrack entry that has seen no reply. */
-interface UnrepliedEntry {
-  readonly family: number;
-  readonly to: End;
-  /** Identifies the entry: its original tuple and zone, as encoded by the kernel. */
-  readonly name: readonly number[];
+/** A TCP entry whose destination is not translated. */
+interface DirectEntry extends ConnectionEnds {
+  readonly attributes: ReadonlyMap<number, Uint8Array>;
 }
 
 export class ConntrackSocket {
@@ -123,18 +128,25 @@ export class ConntrackSocket {
         [REDIRECTED_TO, natRangeOf(redirectedTo)],
         [REDIRECTED_FROM, natRangeOf(seenFrom)], // otherwise the kernel would choose a port
       );
-    const family = from.address.includes(":") ? AF_INET6 : AF_INET;
-    this.#send(NEW_CONNECTION, ACKNOWLEDGED | CREATE, family, attributes.flatMap(encode));
+    this.#send(NEW_CONNECTION, ACKNOWLEDGED | CREATE, familyOf(from), attributes.flatMap(encode));
     const code = this.#outcome();
     return code === 0 ? "created" : code === -EEXIST ? "known" : "refused";
   }
 
-  /** Whether conntrack has an entry. `from` and `to` are as the client program sees them. */
-  has({ from, to }: Pick<TrackedConnection, "from" | "to">): boolean {
-    const family = from.address.includes(":") ? AF_INET6 : AF_INET;
-    this.#send(GET, NLM_F_REQUEST, family, encode([TUPLE_ORIGINAL, tupleOf(from, to)]));
+  /** `translated`: the redirect or another program's DNAT has changed the destination. */
+  lookup({ from, to }: ConnectionEnds): "none" | "direct" | "translated" {
+    this.#send(GET, NLM_F_REQUEST, familyOf(from), encode([TUPLE_ORIGINAL, tupleOf(from, to)]));
     const response = this.#receive();
-    return response.length > 0 && typeAt(response, 0) > NLMSG_DONE;
+    if (response.length === 0 || typeAt(response, 0) <= NLMSG_DONE) return "none";
+    const status = attributesIn(response, HEADER_BYTES).get(STATUS)?.[3] ?? DST_NAT;
+    return (status & DST_NAT) === 0 ? "direct" : "translated";
+  }
+
+  /** Lists the open connections that a destination which satisfies `matches` has itself replied to. */
+  listDirect(matches: (to: End) => boolean): ConnectionEnds[] {
+    return this.#list(SEEN_REPLY, (entry) =>
+      matches(entry.to) && !hasEnded(entry) ? { from: entry.from, to: entry.to } : undefined,
+    );
   }
 
   /**
@@ -142,8 +154,7 @@ export class ConntrackSocket {
    * changes the port if two connections would otherwise collide.
    */
   originalPort({ at, from }: { readonly at: End; readonly from: End }): number | undefined {
-    const family = at.address.includes(":") ? AF_INET6 : AF_INET;
-    this.#send(GET, NLM_F_REQUEST, family, encode([TUPLE_REPLY, tupleOf(at, from)]));
+    this.#send(GET, NLM_F_REQUEST, familyOf(at), encode([TUPLE_REPLY, tupleOf(at, from)]));
     const tuple = attributesIn(this.#receive(), HEADER_BYTES).get(TUPLE_ORIGINAL);
     const ports = tuple && attributesIn(tuple).get(2);
     const [high, low] = (ports && attributesIn(ports).get(2)) ?? [];
@@ -155,8 +166,7 @@ export class ConntrackSocket {
    * it.
    */
   delete({ at, from }: { readonly at: End; readonly from: End }): boolean {
-    const family = at.address.includes(":") ? AF_INET6 : AF_INET;
-    this.#send(DELETE, ACKNOWLEDGED, family, encode([TUPLE_REPLY, tupleOf(at, from)]));
+    this.#send(DELETE, ACKNOWLEDGED, familyOf(at), encode([TUPLE_REPLY, tupleOf(at, from)]));
     return this.#outcome() === 0;
   }
 
@@ -166,23 +176,27 @@ export class ConntrackSocket {
    * kept.
    */
   deleteUnreplied(matches: (to: End) => boolean): number {
-    const unreplied: Attribute[] = [
-      [STATUS, word(0)],
-      [STATUS_MASK, word(SEEN_REPLY)],
-    ];
-    this.#send(GET, NLM_F_REQUEST | NLM_F_DUMP, 0, unreplied.flatMap(encode));
-    const found = this.#listed().filter(({ to }) => matches(to));
+    const found = this.#list(0, (entry) =>
+      matches(entry.to) ? { family: familyOf(entry.to), name: nameOf(entry) } : undefined,
+    );
     return found.filter(({ family, name }) => {
       this.#send(DELETE, ACKNOWLEDGED, family, name);
       return this.#outcome() === 0;
     }).length;
   }
 
-  #listed(): UnrepliedEntry[] {
+  /** `status` is SEEN_REPLY or 0. `select` must copy what it keeps of an entry's attributes. */
+  #list<T>(status: number, select: (entry: DirectEntry) => T | undefined): T[] {
+    const filter: Attribute[] = [
+      [STATUS, word(status)],
+      [STATUS_MASK, word(SEEN_REPLY | DST_NAT)],
+    ];
+    this.#send(GET, NLM_F_REQUEST | NLM_F_DUMP, 0, filter.flatMap(encode));
     const { bytes } = this.#socket;
-    const found: UnrepliedEntry[] = [];
+    const found: T[] = [];
     this.#socket.receiveDump((at, end) => {
-      const one = readUnreplied(bytes.subarray(at, end));
+      const entry = readDirect(bytes.subarray(at, end), status);
+      const one = entry && select(entry);
       if (one !== undefined) found.push(one);
     }, LIST_READS_MAX);
     return found;
@@ -244,31 +258,44 @@ function natRangeOf(at: End): readonly Attribute[] {
 
 const portOf = ({ port }: End): Uint8Array => half(port);
 
-/** Returns undefined if the entry is replied, redirected or not TCP. */
-function readUnreplied(entry: Uint8Array): UnrepliedEntry | undefined {
+const familyOf = ({ address }: End): number => (address.includes(":") ? AF_INET6 : AF_INET);
+
+/** Returns undefined if the entry is translated, is not TCP, or has another SEEN_REPLY bit. */
+function readDirect(entry: Uint8Array, wanted: number): DirectEntry | undefined {
   const attributes = attributesIn(entry, HEADER_BYTES);
-  const status = attributes.get(STATUS)?.[3] ?? SEEN_REPLY;
+  const status = attributes.get(STATUS)?.[3] ?? DST_NAT;
   const tuple = attributes.get(TUPLE_ORIGINAL);
-  if ((status & (SEEN_REPLY | DST_NAT)) !== 0 || tuple === undefined) return undefined;
+  if ((status & (SEEN_REPLY | DST_NAT)) !== wanted || tuple === undefined) return undefined;
   const parts = attributesIn(tuple);
   const [ends, protocol] = [parts.get(1), parts.get(2)];
   if (ends === undefined || protocol === undefined) return undefined;
-  const ports = attributesIn(protocol);
-  const [high = 0, low = 0] = ports.get(3) ?? [];
-  const at = attributesIn(ends);
-  const target = at.get(2) ?? at.get(4);
-  if (ports.get(1)?.[0] !== TCP || target === undefined) return undefined;
-  const zone = attributes.get(ZONE);
-  const family = target.length === 4 ? AF_INET : AF_INET6;
+  const [at, ports] = [attributesIn(ends), attributesIn(protocol)];
+  if (ports.get(1)?.[0] !== TCP) return undefined;
+  const from = readEnd(at.get(1) ?? at.get(3), ports.get(2));
+  const to = readEnd(at.get(2) ?? at.get(4), ports.get(3));
+  return from && to && { from, to, attributes };
+}
+
+function readEnd(address: Uint8Array | undefined, port: Uint8Array | undefined): End | undefined {
+  if (address === undefined) return undefined;
+  const [high = 0, low = 0] = port ?? [];
   const sockaddr = new Uint8Array(SOCKADDR_BYTES);
-  sockaddr[0] = family;
-  sockaddr.set(target, family === AF_INET ? 4 : 8);
-  return {
-    family,
-    to: { address: readAddress(sockaddr, 0), port: (high << 8) | low },
-    name: [
-      ...encode([TUPLE_ORIGINAL | NESTED, tuple]),
-      ...(zone === undefined ? [] : encode([ZONE, zone])),
-    ],
-  };
+  sockaddr[0] = address.length === 4 ? AF_INET : AF_INET6;
+  sockaddr.set(address, address.length === 4 ? 4 : 8);
+  return { address: readAddress(sockaddr, 0), port: (high << 8) | low };
+}
+
+function hasEnded({ attributes }: DirectEntry): boolean {
+  const info = attributes.get(PROTOCOL_STATE);
+  const tcp = info && attributesIn(info).get(1);
+  return ENDED_STATES.includes((tcp && attributesIn(tcp).get(1)?.[0]) ?? ESTABLISHED);
+}
+
+/** Identifies an entry: its original tuple and zone, as encoded by the kernel. */
+function nameOf({ attributes }: DirectEntry): number[] {
+  const [tuple, zone] = [attributes.get(TUPLE_ORIGINAL), attributes.get(ZONE)];
+  return [
+    ...encode([TUPLE_ORIGINAL | NESTED, tuple ?? []]),
+    ...(zone === undefined ? [] : encode([ZONE, zone])),
+  ];
 }

@@ -58,6 +58,12 @@ export const UNREACHABLE_MARK = 0x4955;
 export const SESSION_MARK = 0x4953;
 
 /**
+ * "IB": the redirect has left this container's packet alone, because a firewall blocks its way to
+ * the agent. The guard lets it pass.
+ */
+export const BYPASS_MARK = 0x4942;
+
+/**
  * "IT": set on replies that the agent sends to local programs on a server's behalf
  * (agent/os/udp/raw-sender.ts).
  */

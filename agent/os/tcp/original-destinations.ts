@@ -55,8 +55,8 @@ export class RedirectedCalls {
   /**
    * Sends the reset before deleting the entry, because only conntrack routes it to the client.
    * close() may send it too late: a child process that another thread is starting holds every
-   * descriptor until its exec(). A client that missed the reset would look like a connection that
-   * predates the redirect, and continue in plaintext (agent/redirect/guard/conntrack-restore.ts).
+   * descriptor until its exec(). A client that missed the reset would wait until the main thread
+   * resets its socket (agent/redirect/guard/conntrack-restore.ts).
    */
   #resetAndForget(): void {
     const calls = this.#reset.splice(0);

@@ -33,6 +33,7 @@ const HOOKS = {
   output: "OUTPUT",
   prerouting: "PREROUTING",
   input: "INPUT",
+  forward: "FORWARD",
   postrouting: "POSTROUTING",
 } as const;
 
@@ -129,6 +130,10 @@ function matchText(match: Match, family: Family): string {
       return "-m tcp --tcp-flags FIN,SYN,RST,ACK SYN,ACK";
     case "unknown_flow":
       return "-m tcp --tcp-flags SYN,RST NONE -m conntrack --ctstate INVALID,NEW";
+    case "not_established":
+      return "-m tcp --tcp-flags SYN,RST NONE -m conntrack --ctstate INVALID,NEW,UNTRACKED";
+    case "invalid":
+      return "-m conntrack --ctstate INVALID";
     case "handshake":
       return "-m tcp --tcp-flags FIN,SYN,RST SYN";
     case "owner":

@@ -62,6 +62,16 @@ export async function readTable(
   return ok({ isDormant: outline.isDormant, bases: outline.bases, chains: new Map(chains), sets });
 }
 
+/** Returns a set's elements. A missing set has none. */
+export async function readSet(
+  runner: Runner,
+  table: string,
+  name: string,
+): Promise<Result<ReadonlySet<string>, ExecError>> {
+  const listed = await list(runner, `set ${table} ${name}`);
+  return listed.ok ? ok(listed.value?.sets.get(name) ?? new Set()) : listed;
+}
+
 /** `object` is a table or a set, in nft syntax. */
 async function list(
   runner: Runner,

@@ -133,6 +133,10 @@ function matchText(match: Match, family: Family): string {
       return "tcp flags & (fin | syn | rst | ack) == (syn | ack)";
     case "unknown_flow":
       return "tcp flags & (syn | rst) == 0 ct state new,invalid";
+    case "not_established":
+      return "tcp flags & (syn | rst) == 0 ct state new,invalid,untracked";
+    case "invalid":
+      return "ct state invalid";
     case "handshake":
       return "tcp flags & (fin | syn | rst) == syn";
     case "owner":

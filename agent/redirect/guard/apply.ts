@@ -2,7 +2,7 @@
 // unguarded before its redirect ends. No order would let plaintext pass, but this one also rejects
 // no client during the change. Between the two steps, unreplied conntrack entries for such ports
 // are deleted. Otherwise a retransmitted SYN would follow the first one, and the guard would reject
-// it.
+// it. Connections that were open before are listed then too (older-connections.ts).
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { ConntrackSocket, End } from "../../os/netlink/conntrack-socket.ts";
@@ -14,23 +14,33 @@ import {
   removeRedirect,
   updateEndpoints,
 } from "../backends/apply.ts";
+import { setName } from "../backends/iptables.ts";
 import type { AddressPort } from "../plan/input.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import {
   applyGuard,
   type GuardResult,
   guardDifferences,
+  guardEndpoints,
+  isByIptables,
   narrowGuard,
   removeGuard,
-  updateGuard,
+  unguardEndpoints,
 } from "./guard.ts";
+import { findOlder, olderForEndpoints, olderForPlan } from "./older-connections.ts";
 import type { GuardOwnerConfig } from "./owner-process.ts";
 import { clearRemovedMark, markRemoved } from "./removal.ts";
+import { NO_OLDER } from "./ruleset.ts";
+
+export type GuardConntrack = Pick<
+  ConntrackSocket,
+  "restore" | "lookup" | "listDirect" | "deleteUnreplied"
+>;
 
 export interface ApplyGuardedOptions {
   /** The same plan is reapplied after another program changed it, so no port was removed. */
   readonly isRepair?: boolean;
-  readonly conntrack?: Pick<ConntrackSocket, "deleteUnreplied">;
+  readonly conntrack?: GuardConntrack;
 }
 
 /** By family: added endpoints minus removed ones. */
@@ -48,15 +58,11 @@ export async function applyGuarded(
   { isRepair = false, conntrack }: ApplyGuardedOptions = {},
 ): Promise<Result<GuardResult & { readonly growth?: Growth }, string>> {
   clearRemovedMark(guardOwner);
-  const deleteUnreplied = (): unknown => conntrack?.deleteUnreplied(isGuarded(plan));
+  const host = { guardOwner, runner, conntrack };
+  const tracked = isByIptables(plan) ? await trackOlder(plan, before, host) : ok(undefined);
+  if (!tracked.ok) return tracked;
   if (before !== undefined && isSameButEndpoints(before, plan))
-    return await updateGuarded(
-      endpointChanges(before, plan),
-      plan.backend,
-      guardOwner,
-      runner,
-      deleteUnreplied,
-    );
+    return await updateGuarded(endpointChanges(before, plan), plan, host);
   const narrowed: Result<GuardResult, string> = isRepair
     ? ok({ hasChanged: false })
     : await narrowGuard(plan, guardOwner, runner);
@@ -64,12 +70,10 @@ export async function applyGuarded(
   const redirected = await applyRedirect(plan, runner);
   if (!redirected.ok) {
     // Guard the ports again that are still redirected.
-    if (narrowed.value.hasChanged && before !== undefined)
-      await applyGuard(before, guardOwner, runner);
+    if (narrowed.value.hasChanged && before !== undefined) await guardRedirected(before, host);
     return redirected;
   }
-  deleteUnreplied();
-  const guarded = await applyGuard(plan, guardOwner, runner);
+  const guarded = await guardRedirected(plan, host);
   if (!guarded.ok) return err(`traffic is redirected, but not guarded: ${guarded.error}`);
   const hasChanged = [narrowed, redirected, guarded].some(({ value }) =>
     "changed" in value ? value.changed : value.hasChanged,
@@ -78,19 +82,55 @@ export async function applyGuarded(
   return ok({ weakness: weaknesses.length > 0 ? weaknesses.join("; ") : undefined, hasChanged });
 }
 
+interface Host {
+  readonly guardOwner: GuardOwnerConfig;
+  readonly runner: Runner;
+  readonly conntrack: GuardConntrack | undefined;
+}
+
+async function guardRedirected(
+  plan: RedirectPlan,
+  host: Host,
+): Promise<Result<GuardResult, string>> {
+  host.conntrack?.deleteUnreplied(isGuarded(plan));
+  const older = isByIptables(plan) ? ok(NO_OLDER) : await olderForPlan(plan, host);
+  return older.ok ? await applyGuard(plan, older.value, host.guardOwner, host.runner) : older;
+}
+
+/**
+ * The iptables guard has no list, and passes only connections that conntrack knows as established.
+ * It starts together with the redirect, so older connections get their entries beforehand.
+ */
+async function trackOlder(
+  plan: RedirectPlan,
+  before: RedirectPlan | undefined,
+  host: Host,
+): Promise<Result<void, string>> {
+  // The sets outlast a flush. If they exist, this is a repair or a restart, and declares nothing.
+  const hasSets = async (): Promise<boolean> =>
+    (await host.runner.run(["ipset", "list", "-n", setName("endpoints", "ip")])).code === 0;
+  if (before === undefined && (await hasSets())) return ok(undefined);
+  const endpoints = before === undefined ? plan.endpoints : endpointChanges(before, plan).add;
+  const older = await findOlder({ endpoints, ports: [], forContainers: [] }, plan.guard, host);
+  if (!older.ok) return older;
+  for (const ends of older.value) host.conntrack?.restore({ ...ends, redirectedTo: undefined });
+  return ok(undefined);
+}
+
 async function updateGuarded(
   { add, remove }: EndpointChanges,
-  backend: RedirectPlan["backend"],
-  guardOwner: GuardOwnerConfig,
-  runner: Runner,
-  deleteUnreplied: () => unknown,
+  plan: RedirectPlan,
+  host: Host,
 ): Promise<Result<GuardResult & { readonly growth: Growth }, string>> {
-  const narrowed = await updateGuard("delete", remove, guardOwner, runner);
+  const { guardOwner, runner } = host;
+  const narrowed = await unguardEndpoints(remove, guardOwner, runner);
   if (!narrowed.ok) return narrowed;
-  const redirected = await updateEndpoints(backend, { add, remove }, runner);
+  const redirected = await updateEndpoints(plan.backend, { add, remove }, runner);
   if (!redirected.ok) return redirected;
-  if (add.length > 0) deleteUnreplied();
-  const guarded = await updateGuard("add", add, guardOwner, runner);
+  if (add.length > 0) host.conntrack?.deleteUnreplied(isGuarded(plan));
+  const older = isByIptables(plan) ? ok(NO_OLDER) : await olderForEndpoints(add, plan.guard, host);
+  if (!older.ok) return older;
+  const guarded = await guardEndpoints(add, older.value, guardOwner, runner);
   if (!guarded.ok) return guarded;
   const countIp6 = (some: readonly AddressPort[]): number =>
     some.filter(([address]) => isIpv6Text(address)).length;

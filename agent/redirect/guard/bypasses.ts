@@ -1,32 +1,18 @@
 // Finds and resets connections to a declared port that predate its redirect, and so bypass the
-// agent. The guard rejects only new connections. Its exceptions are therefore exactly the existing
-// sockets, and each ends with its connection.
+// agent. The guard rejects only new inbound connections, so the existing ones continue until they
+// end or are reset here.
 
 import { unmapped } from "../../base/net/ip-text.ts";
 import { formatListenAddress } from "../../base/net/listen-address.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { describeFailure } from "../../os/process/exec-error.ts";
+import { readSockets, resetSockets } from "./sockets.ts";
 
 export interface Bypass {
   /** The app's end and the client's, in ss(8) notation: `10.0.0.1:9080`, `[fd00::1]:9080`. */
   readonly app: string;
   readonly caller: string;
-}
-
-export interface SocketLine {
-  readonly isListening: boolean;
-  /** Its program waits in connect(). */
-  readonly isConnecting: boolean;
-  /** Its program has closed it. The kernel may then report no owner. */
-  readonly isClosed: boolean;
-  /** It waits in its listener's accept queue. Older kernels then report root as its owner. */
-  readonly isUnaccepted: boolean;
-  /** It has received its peer's FIN. */
-  readonly hasPeerEnded: boolean;
-  readonly local: string;
-  readonly peer: string;
-  readonly uid: number;
 }
 
 /** The ports to search. */
@@ -68,25 +54,6 @@ export function findBypasses(
     .map(({ local, peer }) => ({ app: local, caller: peer }));
 }
 
-/** Parses the output of `ss -Htnae`, skipping sockets in TIME-WAIT. */
-export const readSockets = (listed: string): readonly SocketLine[] =>
-  listed.split("\n").flatMap(readLine);
-
-function readLine(line: string): SocketLine[] {
-  const [state = "", , , local = "", peer = ""] = line.trim().split(/\s+/);
-  if (peer === "" || state === "TIME-WAIT") return [];
-  const uid = Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0); // ss omits the uid for root
-  const [isListening, isConnecting] = [state === "LISTEN", state === "SYN-SENT"];
-  const hasFile = !/ ino:0\b/.test(line);
-  const isClosed = /^(FIN-WAIT|CLOSING|LAST-ACK)/.test(state) && !hasFile;
-  const isUnaccepted = /^(ESTAB|CLOSE-WAIT)$/.test(state) && !hasFile;
-  const hasPeerEnded = /^(CLOSE-WAIT|LAST-ACK|CLOSING)$/.test(state);
-  const ends = { local: bare(local), peer: bare(peer) };
-  return [{ isListening, isConnecting, isClosed, isUnaccepted, hasPeerEnded, ...ends, uid }];
-}
-
-/** Removes the interface that a socket is bound to. */
-const bare = (end: string): string => end.replace(/%[^\]:]+/, "");
 const addressOf = (end: string): string => unmapped(end).replace(/:\d+$/, "").replace(/[[\]]/g, "");
 const portOf = (end: string): number => Number(end.slice(end.lastIndexOf(":") + 1));
 
@@ -128,9 +95,6 @@ async function listOnce(
     : err(describeFailure(argv, result));
 }
 
-/** Maximum sockets per filter expression. */
-const RESETS_PER_COMMAND = 100;
-
 /**
  * Resets both ends and returns the connections that remain. A kernel without
  * CONFIG_INET_DIAG_DESTROY silently does nothing.
@@ -149,20 +113,4 @@ export async function resetBypasses(
   if (!cut.ok) return cut;
   const left = stillAmong(found.value, await listOnce(guarded, agentUid, runner));
   return left.ok ? ok({ cut: found.value.length - left.value.length, left: left.value }) : left;
-}
-
-/** Resets both ends, if the kernel supports it. */
-export async function resetSockets(
-  sockets: readonly Pick<SocketLine, "local" | "peer">[],
-  runner: Runner,
-): Promise<Result<void, string>> {
-  for (let i = 0; i < sockets.length; i += RESETS_PER_COMMAND) {
-    const filter = sockets
-      .slice(i, i + RESETS_PER_COMMAND)
-      .map(({ local, peer }) => `( src ${local} and dst ${peer} )`);
-    const argv = ["ss", "-HKtn", "state", "connected", `( ${filter.join(" or ")} )`];
-    const result = await runner.run(argv);
-    if (result.code !== 0) return err(describeFailure(argv, result));
-  }
-  return ok(undefined);
 }

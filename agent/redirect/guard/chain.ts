@@ -1,4 +1,4 @@
-// Types for building the chains and rules of the guard's nft table.
+// Shared parts for building the chains and rules of the guard's nft table.
 
 export interface GuardChain {
   readonly name: string;
@@ -7,3 +7,6 @@ export interface GuardChain {
 }
 
 export type MakeRule = (text: string, why: string) => string;
+
+/** Matches a SYN, regardless of its other flags. */
+export const OPENS = "tcp flags & (syn | ack) == syn";

@@ -1,6 +1,5 @@
 // Tests restoring the conntrack entries of open connections after conntrack lost them.
 import { expect, test } from "bun:test";
-import type { TrackedConnection } from "../../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
 import {
@@ -8,6 +7,7 @@ import {
   restoreConntrackEntries,
   type UntrackedConnections,
 } from "./conntrack-restore.ts";
+import { readSockets } from "./sockets.ts";
 
 const AGENT = 990;
 const plan = {
@@ -15,7 +15,7 @@ const plan = {
     agentUid: AGENT,
     tcpPorts: [8080],
     openPorts: [],
-    portConflicts: [],
+    portConflicts: [["127.0.0.2", 8080]],
     udpPorts: [],
     hasUdp: false,
     vip4: "240.240.0.0/16",
@@ -38,7 +38,7 @@ const line = (local: string, peer: string, uid: number): string =>
   `ESTAB 0 0 ${local} ${peer} uid:${uid} ino:7 sk:1 <->`;
 const own = ["10.0.0.1", "127.0.0.1"];
 const find = (calls: readonly RedirectedCall[], ...lines: readonly string[]) =>
-  findUntracked({ listed: lines.join("\n"), calls, isWhole: true, own }, plan);
+  findUntracked({ sockets: readSockets(lines.join("\n")), calls, isWhole: true, own }, plan);
 /**
  * Treats the connections as those of a process being replaced, so no thread of this process has
  * them.
@@ -78,30 +78,24 @@ test("a program's connection is matched by the agent's end, also for IPv6 socket
   ]);
 });
 
-test("connections older than their port's declaration stay direct, and unrelated ones are ignored", () => {
-  expect(
-    of(
-      line("10.0.0.1:50000", "10.0.0.2:5432", 1000),
-      line("127.0.0.1:50001", "127.0.0.1:8080", 1000),
-      line("10.0.0.1:50002", "10.0.0.2:22", 1000),
-      line("10.0.0.1:50003", "10.0.0.2:5432", AGENT),
-      line("10.0.0.1:50004", "10.0.0.9:8080", 1000),
-    ),
-  ).toEqual([
-    {
-      from: { address: "10.0.0.1", port: 50_000 },
-      to: { address: "10.0.0.2", port: 5432 },
-      redirectedTo: undefined,
-    },
-    {
-      from: { address: "127.0.0.1", port: 50_001 },
-      to: { address: "127.0.0.1", port: 8080 },
-      redirectedTo: undefined,
-    },
-  ]);
+test("connections to guarded destinations without an end at the agent are lost, and others are ignored", () => {
+  const lines = [
+    line("10.0.0.1:50000", "10.0.0.2:5432", 1000),
+    line("127.0.0.1:50001", "127.0.0.1:8080", 1000),
+    line("10.0.0.1:50002", "10.0.0.2:22", 1000),
+    line("10.0.0.1:50003", "10.0.0.2:5432", AGENT),
+    line("10.0.0.1:50004", "10.0.0.9:8080", 1000),
+    line("10.0.0.1:50005", "240.240.0.7:80", 1000),
+    line("[fd00::1]:50006", "[2001:2::7]:80", 1000),
+    line("127.0.0.1:50007", "127.0.0.2:8080", 1000),
+  ];
+  expect(briefly(find([], ...lines))).toEqual({
+    found: [],
+    lost: ["50000 10.0.0.2", "50001 127.0.0.1", "50005 240.240.0.7", "50006 2001:2::7"],
+  });
 });
 
-test("a connection that is still connecting is not treated as older, which would bypass the agent", () => {
+test("a connection that is still connecting is left alone", () => {
   const connecting = line("10.0.0.1:40000", "10.0.0.2:5432", 1000).replace("ESTAB", "SYN-SENT");
   const stray = line("127.0.0.1:15101", "10.0.0.1:61234", AGENT);
   for (const lines of [[connecting], [connecting, stray]])
@@ -144,13 +138,15 @@ test("connections of a thread that has not replied are neither reset nor allowed
     line("127.0.0.1:15101", "10.0.0.1:61234", AGENT),
   ].join("\n");
   const calls = [call(40_000, 15_101, "10.0.0.2")];
-  expect(briefly(findUntracked({ listed, calls, isWhole: false, own }, plan))).toEqual({
+  expect(
+    briefly(findUntracked({ sockets: readSockets(listed), calls, isWhole: false, own }, plan)),
+  ).toEqual({
     found: ["40000 10.0.0.2 15101 "],
     lost: [],
   });
 });
 
-test("a connection whose port the redirect changed is never treated as older", () => {
+test("a connection whose port the redirect changed is restored only if a thread knows its destination", () => {
   const client = line("10.0.0.1:40000", "10.0.0.3:5432", 1000);
   const end = line("127.0.0.1:15101", "10.0.0.1:61234", AGENT);
   expect(briefly(find([call(61_234, 15_101, "10.0.0.3")], client, end))).toEqual({
@@ -174,7 +170,7 @@ test("two connections with changed ports to one destination are ambiguous, and c
   });
 });
 
-test("a connection that the agent has not yet accepted is not treated as older, though old kernels show no owner", () => {
+test("a connection that the agent has not yet accepted is restored, though old kernels show no owner", () => {
   const client = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
   const waiting = "ESTAB 5 0 127.0.0.1:15101 10.0.0.1:40000 ino:0 sk:2 <->";
   expect(briefly(find([], client, waiting))).toEqual({
@@ -183,42 +179,35 @@ test("a connection that the agent has not yet accepted is not treated as older, 
   });
 });
 
-test("another user's ownerless sockets cannot get an older connection cut", () => {
-  const older = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
+test("another user's ownerless sockets cannot pass for the agent's end", () => {
+  const client = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
   for (const end of ["SYN-RECV 0 0 127.0.0.1:15101", "ESTAB 0 0 127.0.0.9:15101"])
-    expect(briefly(find([], older, `${end} 10.0.0.1:7 ino:0 sk:2`))).toEqual({
-      found: ["40000 10.0.0.2  "],
-      lost: [],
-    });
+    expect(find([], client, `${end} 10.0.0.1:40000 ino:0 sk:2`).found).toEqual([]);
 });
 
-test("a connection that the agent may have closed long ago is cut instead of continuing in plaintext", () => {
-  for (const state of ["CLOSE-WAIT", "LAST-ACK", "CLOSING"]) {
-    const pooled = line("10.0.0.1:40000", "10.0.0.2:5432", 1000).replace("ESTAB", state);
-    expect(briefly(find([], pooled))).toEqual({ found: [], lost: ["40000 10.0.0.2"] });
-  }
-});
-
-test("a connection continues in plaintext only if two lists show it without an end at the agent", async () => {
-  const [old, beginning, ending] = [40_000, 40_001, 40_002].map((port) =>
+test("a lost connection is reset, unless it is listed as older, tracked or closed", async () => {
+  const [unlisted, listed, tracked, closed = ""] = [40_000, 40_001, 40_002, 40_003].map((port) =>
     line(`10.0.0.1:${port}`, "10.0.0.2:5432", 1000),
   );
-  const lists = [
-    [old, beginning, ending],
-    [old, beginning, line("127.0.0.1:15101", "10.0.0.1:40001", AGENT)],
+  const sockets = [
+    unlisted,
+    listed,
+    tracked,
+    closed.replace("ESTAB", "LAST-ACK").replace("ino:7", "ino:0"),
   ];
-  const run = async () => ({ code: 0, stdout: lists.shift()?.join("\n") ?? "", stderr: "" });
-  const reminded: TrackedConnection[] = [];
-  const conntrack = {
-    has: () => false,
-    restore(connection: TrackedConnection) {
-      reminded.push(connection);
-      return "created" as const;
-    },
+  const set =
+    "table inet ironmesh_guard {\n\tset older_ip {\n\t\telements = { 10.0.0.1 . 10.0.0.2 . 40001 . 5432 }\n\t}\n}\n";
+  const resets: (string | undefined)[] = [];
+  const run = async (argv: readonly string[]) => {
+    if (argv.includes("-HKtn")) resets.push(argv.at(-1));
+    return { code: 0, stdout: argv[0] === "nft" ? set : sockets.join("\n"), stderr: "" };
   };
-  const listCalls = async () => ({ calls: [], isWhole: true });
-  await restoreConntrackEntries(conntrack, plan, { own, redirected: listCalls }, {
-    run,
-  } as unknown as Runner);
-  expect(briefly({ found: reminded, lost: [] }).found).toEqual(["40000 10.0.0.2  "]);
+  const done = await restoreConntrackEntries(
+    { lookup: ({ from }) => (from.port === 40_002 ? "direct" : "none"), restore: () => "created" },
+    plan,
+    { own, redirected: async () => ({ calls: [], isWhole: true }) },
+    { run } as unknown as Runner,
+  );
+  expect(done).toEqual({ ok: true, value: { redirected: 0, cut: 1 } });
+  expect(resets).toEqual(["( ( src 10.0.0.1:40000 and dst 10.0.0.2:5432 ) )"]);
 });

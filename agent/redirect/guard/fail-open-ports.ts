@@ -7,8 +7,8 @@ import type { Feed, Runner } from "../../os/process/exec.ts";
 import { nftChains } from "../backends/nft.ts";
 import { readTable } from "../backends/nft-kernel.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
+import { OPENS } from "./chain.ts";
 import { GUARD_PRIORITY } from "./host-firewall.ts";
-import { OPENS } from "./ruleset.ts";
 
 const TIMEOUT_MS = 3_000;
 const POLL_MS = 10;

@@ -14,6 +14,7 @@ import {
   type SupportedInput,
   withMatchableOwners,
 } from "./capabilities.ts";
+import { restartGraceCommands } from "./egress.ts";
 import { FIREWALLD } from "./firewalld.ts";
 import {
   type GuardOwnerConfig,
@@ -27,6 +28,9 @@ import {
   type GuardForm,
   guardChains,
   guardCommands,
+  NO_OLDER,
+  type OlderChange,
+  olderCommands,
 } from "./ruleset.ts";
 
 export interface GuardResult {
@@ -40,16 +44,17 @@ export interface GuardResult {
 
 export async function applyGuard(
   plan: RedirectPlan,
+  older: OlderChange,
   guardOwner: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<GuardResult, string>> {
   // An earlier plan may have installed an nft guard, which would keep rejecting its ports.
   const removed = isByIptables(plan) ? await removeTable(GUARD_TABLE.plain, runner) : ok(undefined);
-  return removed.ok ? reconcileAll(plan, () => true, guardOwner, runner) : removed;
+  return removed.ok ? reconcileAll(plan, older, () => true, guardOwner, runner) : removed;
 }
 
 /** The redirect has rules of its own that replace the guard (planRefusals). */
-const isByIptables = ({ chains }: RedirectPlan): boolean =>
+export const isByIptables = ({ chains }: RedirectPlan): boolean =>
   chains.some(({ name }) => name === "refuse_in");
 
 /** Only removes the guard from ports and endpoints that are no longer planned. */
@@ -60,6 +65,7 @@ export const narrowGuard = (
 ): Promise<Result<GuardResult, string>> =>
   reconcileAll(
     plan,
+    NO_OLDER,
     (command, isElementsOnly) => isElementsOnly && narrows(command),
     guardOwner,
     runner,
@@ -71,6 +77,7 @@ const narrows = (command: string): boolean =>
 
 async function reconcileAll(
   plan: RedirectPlan,
+  older: OlderChange,
   isWanted: (command: string, isElementsOnly: boolean) => boolean,
   guardOwner: GuardOwnerConfig,
   runner: Runner,
@@ -79,7 +86,7 @@ async function reconcileAll(
     const remaining = async (): Promise<Result<string[], string>> => {
       const view = await readTable(runner, GUARD_TABLE[form]);
       if (!view.ok) return err(view.error.message);
-      const commands = guardCommands(plan, form, view.value);
+      const commands = guardCommands(plan, form, view.value, older);
       const isElementsOnly = commands.every((command) => / element /.test(command.slice(0, 16)));
       return ok(commands.filter((command) => isWanted(command, isElementsOnly)));
     };
@@ -107,29 +114,53 @@ async function reconcileAll(
   return late.ok ? ok({ hasChanged: true, weakness: undefined }) : plain;
 }
 
-/** Adds or deletes endpoints without reading the tables. DriftDetector notices missing tables. */
-export async function updateGuard(
-  verb: "add" | "delete",
+/** Changes set elements without reading the tables. DriftDetector notices missing tables. */
+async function changeElements(
+  commandsFor: (form: GuardForm) => readonly string[],
+  guardOwner: GuardOwnerConfig,
+  runner: Runner,
+): Promise<Result<{ readonly isSentToOwner: boolean }, string>> {
+  const isOwned = isGuardOwnerAlive(guardOwner);
+  const text = `${commandsFor(isOwned ? "copy" : "plain").join("\n")}\n`;
+  const result = await runner.run(["nft", "-f", "-"], text);
+  if (result.code !== 0 || !isOwned) return ok({ isSentToOwner: false });
+  const sent = await sendToGuardOwner(guardOwner, commandsFor("owned"), runner);
+  return sent.ok ? ok({ isSentToOwner: true }) : sent;
+}
+
+export async function guardEndpoints(
+  endpoints: readonly AddressPort[],
+  older: OlderChange,
+  guardOwner: GuardOwnerConfig,
+  runner: Runner,
+): Promise<Result<unknown, string>> {
+  if (endpoints.length === 0) return ok(undefined);
+  return await changeElements(
+    (form) => [...olderCommands(older, form), ...endpointCommands("add", endpoints, form)],
+    guardOwner,
+    runner,
+  );
+}
+
+export async function unguardEndpoints(
   endpoints: readonly AddressPort[],
   guardOwner: GuardOwnerConfig,
   runner: Runner,
-): Promise<Result<void, string>> {
+): Promise<Result<unknown, string>> {
   if (endpoints.length === 0) return ok(undefined);
-  const isOwned = isGuardOwnerAlive(guardOwner);
-  const result = await runner.run(
-    ["nft", "-f", "-"],
-    `${endpointCommands(verb, endpoints, isOwned ? "copy" : "plain").join("\n")}\n`,
-  );
-  if (result.code !== 0 || !isOwned) return ok(undefined);
-  const sent = await sendToGuardOwner(
-    guardOwner,
-    endpointCommands(verb, endpoints, "owned"),
-    runner,
-  );
+  const commandsFor = (form: GuardForm): string[] => endpointCommands("delete", endpoints, form);
+  const changed = await changeElements(commandsFor, guardOwner, runner);
   // Wait, because an endpoint that is no longer redirected must not be rejected even briefly.
-  if (sent.ok && verb === "delete") await untilGone(endpoints, runner);
-  return sent;
+  if (changed.ok && changed.value.isSentToOwner) await untilGone(endpoints, runner);
+  return changed;
 }
+
+/** Call after conntrack entries were restored. Otherwise another loss would reset them at once. */
+export const restartGrace = (
+  guardOwner: GuardOwnerConfig,
+  runner: Runner,
+): Promise<Result<unknown, string>> =>
+  changeElements((form) => restartGraceCommands(GUARD_TABLE[form]), guardOwner, runner);
 
 async function untilGone(endpoints: readonly AddressPort[], runner: Runner): Promise<void> {
   // The last element that was sent to the owner process.
@@ -145,7 +176,7 @@ const NO_NFT =
   "without nft the guard is made of iptables rules, which `iptables -F` removes, and leaves out containers: install nftables";
 
 const OLD_NFT =
-  "nft cannot load the guard on this kernel, so the guard is made of iptables rules, which `iptables -F` removes, and leaves out containers";
+  "nft cannot load the guard on this kernel, so the guard is made of iptables rules, which `iptables -F` removes, and leaves out new connections of containers";
 
 /** Reduces `input` to the features that this host supports, and describes the omitted parts. */
 export async function restrictToSupported(

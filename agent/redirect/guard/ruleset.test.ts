@@ -58,7 +58,7 @@ test("every command fits in one pipe write, for any number of ports and endpoint
 
 test("a difference only in set elements is repaired without replacing the table", () => {
   const plan = planOf([["10.0.0.1", 80]], [8080, 9090]);
-  const skeleton = guardCommands(plan, "owned", undefined).slice(0, 2).join(" ");
+  const skeleton = guardCommands(plan, "owned", undefined).join(" ");
   const chains = new Map<string, string[]>();
   for (const [, chain = "", rules = ""] of skeleton.matchAll(/chain (\w+) \{ (.*?"); \}/g))
     chains.set(

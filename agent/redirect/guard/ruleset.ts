@@ -21,7 +21,15 @@ import type { AddressPort } from "../plan/input.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { CALLERS_MAX, CALLERS_SECONDS, hex } from "../plan/rules.ts";
 import { comment, readStamp } from "../plan/stamp.ts";
-import type { GuardChain, MakeRule } from "./chain.ts";
+import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+import {
+  checkContainers,
+  checkLocal,
+  connectionSets,
+  egressChains,
+  misroutedChain,
+  passOlder,
+} from "./egress.ts";
 import {
   admittedSets,
   allowTproxied,
@@ -35,7 +43,7 @@ import { sessionChains } from "./udp-sessions.ts";
 /**
  * The forms of the guard table:
  *   owned  belongs to the process that created it (`flags owner`, Linux 5.12), so `nft flush ruleset` does not remove it
- *   copy   a backup in case that process dies; uses nat hooks, so it sees only first packets, plus apps' UDP replies
+ *   copy   a backup in case that process dies; checks inbound connections only at their first tracked packet
  *   plain  replaces both if the kernel or nft does not support owned tables
  */
 export type GuardForm = "owned" | "copy" | "plain";
@@ -51,12 +59,6 @@ export const GUARD_TABLE: Record<GuardForm, string> = {
  * pipe. Only the rules themselves, which must change in one command, are longer.
  */
 export const COMMAND_BYTES_MAX = 4_096;
-
-/**
- * Matches a SYN, regardless of its other flags. After a conntrack flush, later packets of a
- * redirected connection find no socket at the app's port, so the kernel resets them itself.
- */
-export const OPENS = "tcp flags & (syn | ack) == syn";
 
 export const GUARD_SETS = {
   tcp_ports: "type inet_service;",
@@ -115,6 +117,8 @@ const HOOKS: Record<GuardForm, readonly [input: string, output: string]> = {
   copy: hooksOf("nat", { input: 99, output: -99 }),
 };
 
+const FORWARD_HOOK = "type filter hook forward priority -1; policy accept;";
+
 function hooksOf(type: string, priority: typeof GUARD_PRIORITY): [string, string] {
   const text = (hook: "input" | "output"): string =>
     `type ${type} hook ${hook} priority ${priority[hook]}; policy accept;`;
@@ -130,12 +134,11 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
   const conntrack = form === "copy" ? [rule("ct state established return", "keeps conntrack")] : [];
   const udp = plan.guard.hasUdp ? udpRules(plan, form, rule) : undefined;
   return [
-    ...(form === "copy" ? [] : [unknownFlowDropChain(rule)]),
+    unknownFlowDropChain(rule),
     {
-      name: "refuse",
+      name: "reject_packet",
       hook: "",
       rules: [
-        ...(form === "copy" ? [] : [rule("tcp flags & syn == 0 goto unknown_flow_drop", "")]),
         rule(
           `counter name refused limit rate over ${REFUSALS_MAX}/second burst ${REFUSALS_MAX} packets drop`,
           "rate limit",
@@ -147,9 +150,16 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
         rule("drop", ""),
       ],
     },
+    ...egressChains(plan, rule),
+    {
+      name: "refuse",
+      hook: "",
+      rules: [rule("tcp flags & syn == 0 goto unlisted", ""), rule("goto reject_packet", "")],
+    },
     ...conflictChain(plan, rule),
     { name: "local", hook: "", rules: localRules(plan, form, rule) },
-    ...(form === "copy" ? copyReplyChains(plan, rule) : unknownFlowChains(plan, rule)),
+    ...(form === "copy" ? copyEgressChains(plan, rule) : unknownFlowChains(plan, rule)),
+    ...(form === "copy" ? [] : [misroutedChain(plan, rule)]),
     ...(udp?.called ?? []),
     ...(plan.resolvers.length > 0 ? [dnsChain(rule)] : []),
     ...(form === "copy" ? [] : [...containerChains(plan, rule), ...origDstChains(plan, rule)]),
@@ -162,7 +172,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
       rules: [
         ...conntrack,
         rule(`${OPENS} goto local`, ""),
-        ...(form === "copy" ? [] : [rule(UNKNOWN_FLOW, "")]),
+        ...(form === "copy" ? [] : [checkLocal(rule), rule(UNKNOWN_FLOW, "")]),
         ...(udp?.output ?? []),
       ],
     },
@@ -277,26 +287,24 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
     },
     {
       name: "hook_forward",
-      hook: "type filter hook forward priority -1; policy accept;",
+      hook: FORWARD_HOOK,
       rules: [
         rule(`${OPENS} ct label ${LABEL} goto refuse`, "containers"),
         ...(guard.hasUdp
           ? [rule(LABELLED_DATAGRAM, "containers"), rule(DROP_QUOTING_ICMP, "quotes a reply")]
           : []),
+        checkContainers(rule),
       ],
     },
   ];
 }
 
-/**
- * Mid-connection packets without a conntrack entry, which are not redirected. A reset may pass,
- * because it carries no data.
- */
-const UNKNOWN_FLOW = "tcp flags & (syn | rst) == 0 ct state new,invalid goto unknown_flow";
+/** Mid-connection packets without a conntrack entry, which are not redirected. */
+const UNKNOWN_FLOW = "tcp flags & syn == 0 ct state new,invalid goto unknown_flow";
 
 /**
- * These packets are dropped rather than rejected. The agent restores the conntrack entry
- * (conntrack-restore.ts), and the sender retransmits.
+ * Keeps such packets from loopback too, where the kernel would answer them with a reset. The agent
+ * restores the conntrack entry (conntrack-restore.ts), and the sender retransmits.
  */
 function unknownFlowChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   // Omits the last listener, which serves other hosts. Their sockets cannot be found here.
@@ -306,7 +314,12 @@ function unknownFlowChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[
       name: "unknown_flow",
       hook: "",
       rules: [
+        // This includes the agent's resets, which cannot reach their client. The agent then resets
+        // the client's socket itself.
         rule(`tcp sport ${listeners} goto unknown_flow_drop`, "the agent"),
+        rule("tcp flags & rst == rst return", "carries no data"),
+        rule(`meta mark ${hex(APP_MARK)} return`, "between agent and app"),
+        ...passOlder(rule),
         rule("goto local", ""),
       ],
     },
@@ -358,18 +371,22 @@ function replyRules({ guard, families }: RedirectPlan, rule: MakeRule): string[]
 }
 
 /**
- * A filter chain is needed, because a reply is not a first packet and so never passes a NAT chain.
+ * Filter chains are needed, because only first packets pass a NAT chain. `egress_out` runs after
+ * the owned table has put the agent's address back into redirected packets (host-firewall.ts).
  */
-const copyReplyChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] =>
-  plan.guard.hasUdp
-    ? [
-        {
-          name: "udp_replies",
-          hook: hooksOf("filter", GUARD_PRIORITY)[1],
-          rules: [rule("meta l4proto != udp return", ""), ...replyRules(plan, rule)],
-        },
-      ]
-    : [];
+const copyEgressChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] => [
+  {
+    name: "egress_out",
+    hook: "type filter hook output priority 99; policy accept;",
+    rules: [
+      checkLocal(rule),
+      ...(plan.guard.hasUdp
+        ? [rule("meta l4proto != udp return", ""), ...replyRules(plan, rule)]
+        : []),
+    ],
+  },
+  { name: "egress_forward", hook: FORWARD_HOOK, rules: [checkContainers(rule)] },
+];
 
 /**
  * Redirected datagrams keep their port. They are recognized by their mark on output, and by their
@@ -427,7 +444,7 @@ function udpRules(
 
 /**
  * Recreates the guard with empty sets. The hooks of the chains that use the sets are added only by
- * the second line. The copy protects meanwhile.
+ * the later lines. The copy protects meanwhile.
  */
 function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[] {
   const table = GUARD_TABLE[form];
@@ -454,12 +471,15 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
         `set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s; }`,
     ),
     ...admittedSets(),
+    ...connectionSets(),
     ...chains.filter((chain) => !isEntered(chain)).map(textOf),
   ];
   const entered = chains.filter(isEntered).map(textOf);
   return [
     `${exists ? `delete table ${table}; ` : ""}table ${table} { ${[...flags, ...called].join("; ")}; }`,
-    `table ${table} { ${[...flags, ...entered].join("; ")}; }`,
+    ...batchesOf(entered, 64).map(
+      (some) => `table ${table} { ${[...flags, ...some].join("; ")}; }`,
+    ),
   ];
 }
 
@@ -488,14 +508,36 @@ function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]
   };
 }
 
+/** A change of the list of older connections, as set elements (older-connections.ts). */
+export interface OlderChange {
+  readonly open: readonly string[];
+  readonly ended: readonly string[];
+}
+export const NO_OLDER: OlderChange = { open: [], ended: [] };
+
+export const olderCommands = ({ open, ended }: OlderChange, form: GuardForm): string[] =>
+  [false, true].flatMap((isIpv6) => {
+    const set = `element ${GUARD_TABLE[form]} ${isIpv6 ? "older_ip6" : "older_ip"}`;
+    const ofFamily = (some: readonly string[]): string[] =>
+      some.filter((one) => one.includes(":") === isIpv6);
+    // nft fails to delete a missing element, so it is added first.
+    return [
+      ...linesOf(`add ${set}`, ofFamily(ended)),
+      ...linesOf(`delete ${set}`, ofFamily(ended)),
+      ...linesOf(`add ${set}`, ofFamily(open)),
+    ];
+  });
+
 /**
  * The commands that turn `view` into the plan; empty if they match. Every line except the skeleton
- * fits COMMAND_BYTES_MAX.
+ * fits COMMAND_BYTES_MAX. The kernel changes the list of older connections too, so that list is not
+ * compared. `older` is written before any destination is added.
  */
 export function guardCommands(
   plan: RedirectPlan,
   form: GuardForm,
   view: TableView | undefined,
+  older = NO_OLDER,
 ): string[] {
   const isSkeletonCurrent = hasSkeleton(plan, form, view);
   const planned = plannedElements(plan);
@@ -513,7 +555,11 @@ export function guardCommands(
       ...linesOf(`delete ${name}`, texts(surplus)),
     ];
   });
-  return isSkeletonCurrent ? elements : [...skeleton(plan, form, view !== undefined), ...elements];
+  return [
+    ...(isSkeletonCurrent ? [] : skeleton(plan, form, view !== undefined)),
+    ...(elements.some((line) => line.startsWith("add ")) ? olderCommands(older, form) : []),
+    ...elements,
+  ];
 }
 
 export const endpointCommands = (
@@ -535,15 +581,20 @@ const elementsOf = (endpoints: readonly AddressPort[], isIpv6: boolean): string[
     .filter(([address]) => isIpv6Text(address) === isIpv6)
     .map(([address, port, protocol = "tcp"]) => nftElement(address, protocol, port));
 
-function linesOf(command: string, elements: readonly string[]): string[] {
-  const lines: string[] = [];
-  let line = "";
-  for (const element of elements) {
-    if (line !== "" && command.length + line.length + element.length + 8 > COMMAND_BYTES_MAX) {
-      lines.push(`${command} { ${line} }`);
-      line = "";
+const linesOf = (command: string, elements: readonly string[]): string[] =>
+  batchesOf(elements, command.length + 8).map((some) => `${command} { ${some.join(", ")} }`);
+
+/** Splits `parts` so that each batch fits one command, with separators and `frameBytes` more. */
+function batchesOf(parts: readonly string[], frameBytes: number): string[][] {
+  const batches: string[][] = [];
+  let room = 0;
+  for (const part of parts) {
+    if (room < part.length + 2) {
+      batches.push([]);
+      room = COMMAND_BYTES_MAX - frameBytes;
     }
-    line += line === "" ? element : `, ${element}`;
+    batches.at(-1)?.push(part);
+    room -= part.length + 2;
   }
-  return line === "" ? lines : [...lines, `${command} { ${line} }`];
+  return batches;
 }

@@ -4,7 +4,7 @@
 // handshake proves that address, so it must at least belong to the bridge's network.
 
 import { CONTAINER_MARK } from "../../os/sys/marks.ts";
-import { arrivalRules, probeRules } from "./containers.ts";
+import { arrivalRules, markBypass, probeRules } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
 import { dnsPorts, local, rangesOf, udp } from "./parts.ts";
 import type { Chain, Match, Rule, Verdict } from "./rules.ts";
@@ -69,6 +69,17 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
         ...take(toOthers, "virtual IPs and mesh endpoints", { is: "in_set", set: "endpoints" }),
         ...(apps.length > 0
           ? take(mark, "workloads of this host", { is: "to_ports", ports: apps }, local)
+          : []),
+      ],
+    },
+    {
+      name: "udp_bypass",
+      table: "mangle",
+      entry: { hook: "forward", matches: [udp] },
+      rules: [
+        markBypass(udp, { is: "from_remembered", set: "probed_datagrams" }),
+        ...(withDns
+          ? [markBypass(...names.matches, { is: "from_remembered", set: "probed_udp" })]
           : []),
       ],
     },

@@ -6,7 +6,7 @@
 // packet per network is redirected as a probe. If it does not arrive, the retransmission and all
 // other traffic of that network bypass the mesh until the next probe.
 
-import { CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "../../os/sys/marks.ts";
+import { BYPASS_MARK, CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
 import { noteUp } from "./nfqueue.ts";
 import { appPorts, dnsPorts, local, rangesOf, tcp, udp } from "./parts.ts";
@@ -76,11 +76,27 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
         ...toOthers(input, { is: "call", chain: "nfqueue" }),
       ],
     },
+    {
+      name: "containers_bypass",
+      table: "mangle",
+      entry: { hook: "forward", matches: [tcp, { is: "syn" }] },
+      rules: [markBypass(tcp, { is: "from_remembered", set: "probed_tcp" })],
+    },
     ...planUnknownFlows(input, apps),
     ...(withDns ? planDns(input) : []),
     planArrivals(input, withDns),
   ];
 }
+
+/**
+ * Shows the guard that a packet to an endpoint was left alone on purpose. The mark is set after
+ * routing, so that it cannot disturb the host's policy routing.
+ */
+export const markBypass = (...matches: readonly Match[]): Rule => ({
+  matches: [...matches, { is: "in_set", set: "endpoints" }],
+  verdict: { is: "mark", mark: BYPASS_MARK },
+  why: "a firewall drops it",
+});
 
 /**
  * After `conntrack -F`, packets of established connections are no longer redirected. They are
@@ -120,7 +136,7 @@ function planUnknownFlows(input: RedirectInput, apps: readonly PortRange[]): Cha
 }
 
 /** Matches all mesh destinations except this host's own workloads. */
-function toOthers({ vip4, vip6, hasIpv6 }: RedirectInput, verdict: Verdict): Rule[] {
+export function toOthers({ vip4, vip6, hasIpv6 }: RedirectInput, verdict: Verdict): Rule[] {
   const to = (why: string, match: Match): Rule => ({ matches: [tcp, match], verdict, why });
   return [
     to("virtual IPs", { is: "to", cidr: vip4 }),

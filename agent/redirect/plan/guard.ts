@@ -2,6 +2,7 @@
 // on hosts without nft, traffic that escaped the redirect.
 
 import { APP_MARK, DNS_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
+import { toOthers } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
 import { unreachable } from "./nfqueue.ts";
 import {
@@ -93,7 +94,7 @@ export function planCallers(input: RedirectInput): Chain {
 
 /**
  * The iptables fallback for agent/redirect/guard/ruleset.ts on hosts without nft. It does not cover
- * containers.
+ * containers' new connections.
  */
 export function planRefusals(
   input: RedirectInput,
@@ -127,8 +128,56 @@ export function planRefusals(
       entry: { hook: "input", matches: [...opens, { is: "not_in_loopback" }] },
       rules: [...skipPortConflicts(input, "tcp", { is: "bound_socket" }), ...ofApps],
     },
+    ...planFlowRefusals(input),
     ...(withUdp ? planUdpRefusals(input, withDns) : []),
   ];
+}
+
+/**
+ * The fallback for agent/redirect/guard/egress.ts. A reply from the endpoint proves that a
+ * connection is not redirected, so only established connections pass.
+ */
+function planFlowRefusals(input: RedirectInput): Chain[] {
+  const verdict = { is: "call", chain: "refuse_flow" } as const;
+  const matches = [tcp, { is: "not_established" }] as const;
+  const toMesh = toOthers(input, verdict);
+  const ofContainers = input.containerBridges.flatMap((name) =>
+    toMesh.map(
+      (rule): Rule => ({ ...rule, matches: [{ is: "in_interface", name }, ...rule.matches] }),
+    ),
+  );
+  const chains: Chain[] = [
+    {
+      name: "refuse_flow",
+      table: "filter",
+      entry: undefined,
+      rules: [
+        {
+          matches: [{ is: "invalid" }],
+          verdict: { is: "drop" },
+          why: "the connection may be fine",
+        },
+        { matches: [tcp], verdict: { is: "reset" }, why: "not redirected" },
+      ],
+    },
+    {
+      name: "refuse_flow_out",
+      table: "filter",
+      entry: { hook: "output", matches },
+      rules: [
+        exempt(input),
+        { matches: [{ is: "out_loopback" }], verdict: { is: "return" }, why: "stays on this host" },
+        ...toMesh,
+      ],
+    },
+    {
+      name: "refuse_flow_forward",
+      table: "filter",
+      entry: { hook: "forward", matches },
+      rules: ofContainers,
+    },
+  ];
+  return chains.filter(({ rules }) => rules.length > 0);
 }
 
 /** As udpRules() in agent/redirect/guard/ruleset.ts. */

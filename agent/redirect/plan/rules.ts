@@ -39,6 +39,10 @@ export type Match =
   | { readonly is: "synack" }
   /** A mid-connection packet without a conntrack entry. */
   | { readonly is: "unknown_flow" }
+  /** A mid-connection packet, unless conntrack has seen packets in both directions. */
+  | { readonly is: "not_established" }
+  /** Conntrack rejects the packet, for example because it is outside the window. */
+  | { readonly is: "invalid" }
   /** A SYN or a SYN-ACK. */
   | { readonly is: "handshake" }
   | { readonly is: "owner"; readonly owner: Owner }
@@ -134,6 +138,7 @@ export type ChainName =
   | "in"
   | "containers"
   | "containers_in"
+  | "containers_bypass"
   | "probe_result"
   | "dns"
   | "dns_in"
@@ -148,6 +153,7 @@ export type ChainName =
   | "udp_pin_dst_in"
   | "udp_pin_dst_out"
   | "udp_containers_in"
+  | "udp_bypass"
   | "udp_probe_result"
   | "app_zone"
   | "app_skip_snat"
@@ -168,6 +174,9 @@ export type ChainName =
   | "clients"
   | "refuse_out"
   | "refuse_in"
+  | "refuse_flow"
+  | "refuse_flow_out"
+  | "refuse_flow_forward"
   | "refuse_udp_out"
   | "refuse_udp_in";
 
@@ -184,7 +193,7 @@ export function dynamicSetsOf({ chains }: { readonly chains: readonly Chain[] })
   }));
 }
 
-export type Hook = "output" | "prerouting" | "input" | "postrouting";
+export type Hook = "output" | "prerouting" | "input" | "forward" | "postrouting";
 
 export const LOOPBACK = { ip: "127.0.0.1", ip6: "::1" } as const;
 

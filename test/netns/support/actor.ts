@@ -22,6 +22,7 @@ import { mapArena } from "../../../agent/os/sys/ffi.ts";
 import {
   AF_INET,
   AF_INET6,
+  MSG_DONTWAIT,
   MSG_NOSIGNAL,
   openLibc,
   SOCK_DGRAM,
@@ -41,7 +42,9 @@ import { openTransparent, UdpListener } from "../../../agent/os/udp/udp-listener
 import { DnsServer } from "../../../agent/proxy/dns/server.ts";
 import { DnsTcpServer, forwardOverTcp } from "../../../agent/proxy/dns/tcp-server.ts";
 import { DnsLease } from "../../../agent/redirect/dns-lease.ts";
+import { applyGuarded } from "../../../agent/redirect/guard/apply.ts";
 import { restoreConntrackEntries } from "../../../agent/redirect/guard/conntrack-restore.ts";
+import type { GuardOwnerConfig } from "../../../agent/redirect/guard/owner-process.ts";
 import type { RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
 import { serveDnsDatagrams } from "../../../agent/thread/dns.ts";
 import { APP_PORT } from "./redirect-plan.ts";
@@ -396,15 +399,19 @@ function hold({ name, address, port, from }: Command): Promise<unknown> {
   });
 }
 
-/** Sends text on the named session and waits up to a second for the reply. */
-function exchange({ name, text }: Command): Promise<unknown> {
+/** Sends text on the named session. Returns the reply, "reset", or "silence" after `withinMs`. */
+function exchange({ name, text, withinMs = 1_000 }: Command): Promise<unknown> {
   const socket = sockets.get(name as string) as Socket;
   return new Promise((resolve) => {
-    const timer = setTimeout(() => resolve("silence"), 1_000);
-    socket.once("data", (data) => {
+    const end = (outcome: Buffer | string): void => {
       clearTimeout(timer);
-      resolve(data.toString());
-    });
+      socket.off("data", end).off("close", onClose);
+      resolve(outcome.toString());
+    };
+    const onClose = (): void => end("reset");
+    const timer = setTimeout(() => end("silence"), withinMs as number);
+    if (socket.destroyed) return onClose();
+    socket.once("data", end).once("close", onClose);
     socket.write(text as string);
   });
 }
@@ -620,6 +627,46 @@ function remind({ plan, own, knows }: Command): Promise<unknown> {
   return restoreConntrackEntries(new ConntrackSocket(), plan as RedirectPlan, known, hostRunner());
 }
 
+/** Applies a plan as the agent does, with access to this namespace's conntrack. */
+function applyPlan({ plan, before, guard, hasNft = true }: Command): Promise<unknown> {
+  const real = hostRunner();
+  const run: typeof real.run = async (argv, input) =>
+    argv[0] === "nft" && !hasNft ? { code: 127, stdout: "", stderr: "" } : real.run(argv, input);
+  const known = before as RedirectPlan | undefined;
+  const how = { conntrack: new ConntrackSocket() };
+  return applyGuarded(
+    plan as RedirectPlan,
+    known,
+    guard as GuardOwnerConfig,
+    { ...real, run },
+    how,
+  );
+}
+
+/** Connects, fills the send buffer and closes. Returns the number of bytes that were written. */
+function sendAndClose({ address, port }: Command): number {
+  const libc = openLibc();
+  const { base, bytes } = mapArena(8_192);
+  const length = writeSockaddr(bytes, 0, address as string, port as number);
+  const fd = libc.socket(AF_INET, SOCK_STREAM, 0);
+  libc.connect(fd, base, length);
+  const send = (): number => libc.send(fd, base + 4_096, 4_096, MSG_DONTWAIT | MSG_NOSIGNAL);
+  let total = 0;
+  for (let count = send(); count > 0; count = send()) total += count;
+  libc.close(fd);
+  return total;
+}
+
+/** A TCP server that counts the bytes that it receives. */
+function listenCounting({ port }: Command): Promise<unknown> {
+  const server = createServer((socket) =>
+    socket.on("data", ({ length }) => {
+      seen["bytes"] = (seen["bytes"] ?? 0) + length;
+    }),
+  );
+  return new Promise((resolve) => server.listen(port as number, () => resolve("listening")));
+}
+
 /**
  * Uses a socket bound to eth0. With `text` it sends a datagram and waits for the reply; otherwise
  * it opens a connection.
@@ -698,6 +745,9 @@ const acts: Record<string, (command: Command) => Promise<unknown> | unknown> = {
   dial,
   flushConntrack,
   remind,
+  applyPlan,
+  sendAndClose,
+  listenCounting,
   hold,
   exchange,
   upload,

@@ -1,0 +1,156 @@
+// The guard's rules for packets that are about to leave the host (ADR 97).
+//
+// Rule: a TCP packet to a mesh endpoint or a virtual IP leaves only with evidence that its
+// connection was never redirected. Missing conntrack state is no evidence, so it never lets a
+// packet pass. Local packets are checked in `output` and containers' packets in `forward`, because
+// the kernel cannot send a reset from `postrouting`.
+import { APP_MARK, BYPASS_MARK } from "../../os/sys/marks.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import { hex } from "../plan/rules.ts";
+import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+
+const FAMILIES = ["ip", "ip6"] as const;
+const connectionKey = (ip: string): string => `${ip} saddr . ${ip} daddr . tcp sport . tcp dport`;
+
+/** Maximum connections in each set. */
+export const CONNECTIONS_MAX = 65_536;
+/** Time for the agent to restore a lost conntrack entry, before the guard resets the connection. */
+const GRACE_SECONDS = 10;
+/** Longer than TCP's longest retransmission timeout (TCP_RTO_MAX), so a retransmission finds it. */
+const DROPPED_SECONDS = 130;
+
+/**
+ * Declares the sets of connections:
+ *   older    open before their destination was declared; see older-connections.ts
+ *   dropped  a packet was dropped for lack of a conntrack entry
+ *   grace    the first such packet was dropped recently
+ */
+export const connectionSets = (): string[] =>
+  FAMILIES.flatMap((ip) => {
+    const address = ip === "ip" ? "ipv4_addr" : "ipv6_addr";
+    const type = `type ${address} . ${address} . inet_service . inet_service; size ${CONNECTIONS_MAX};`;
+    return [
+      `set older_${ip} { ${type} flags dynamic; }`,
+      `set dropped_${ip} { ${type} flags dynamic,timeout; timeout ${DROPPED_SECONDS}s; }`,
+      `set grace_${ip} { ${type} flags dynamic,timeout; timeout ${GRACE_SECONDS}s; }`,
+    ];
+  });
+
+/** Gives every connection a new grace period at its next dropped packet. */
+export const restartGraceCommands = (table: string): string[] =>
+  FAMILIES.map((ip) => `flush set ${table} dropped_${ip}; flush set ${table} grace_${ip}`);
+
+/**
+ * Conntrack label on connections that may reach an endpoint directly. The agent's own need it,
+ * because a closed socket's last packets have no owner.
+ */
+const DIRECT_LABEL = 100;
+
+export const passOlder = (rule: MakeRule): string[] =>
+  FAMILIES.map((ip) => rule(`${connectionKey(ip)} @older_${ip} return`, "older connections"));
+
+/** For a chain that sees local packets after NAT. A redirected packet then matches no endpoint. */
+export const checkLocal = (rule: MakeRule): string =>
+  rule('oif != "lo" meta l4proto tcp jump egress_local', "");
+
+/** For a chain in `forward`. Traffic between containers stays on this host. */
+export const checkContainers = (rule: MakeRule): string =>
+  rule("iifname @bridges oifname != @bridges goto egress_containers", "");
+
+export function egressChains({ guard, backend }: RedirectPlan, rule: MakeRule): GuardChain[] {
+  const chain = (name: string, rules: string[], hook = ""): GuardChain => ({ name, hook, rules });
+  const toMesh = (verdict: string): string[] => [
+    ...toEndpoints(rule, verdict),
+    rule(`ip daddr ${guard.vip4} meta l4proto tcp ${verdict}`, "virtual IPs"),
+    rule(`ip6 daddr ${guard.vip6} meta l4proto tcp ${verdict}`, "virtual IPs"),
+  ];
+  const allow = `ct label set ${DIRECT_LABEL} return`;
+  const exceptions = [
+    // The agent's redirect never leads to an endpoint's address.
+    rule("ct status dnat return", "translated by another program"),
+    rule(`${OPENS} goto reject_packet`, ""),
+    rule("tcp flags & rst == rst return", "carries no data"),
+    rule(`tcp flags & syn == syn ct direction reply ${allow}`, "opened by the endpoint"),
+    rule(`ct label ${DIRECT_LABEL} return`, ""),
+    ...passOlder(rule),
+  ];
+  const nat = (hook: string): string => `type nat hook ${hook} priority -103; policy accept;`;
+  // A listed connection has ended if a SYN reuses its ports. The redirect takes the new one.
+  const unlist = FAMILIES.map((ip) =>
+    rule(`${OPENS} delete @older_${ip} { ${connectionKey(ip)} }`, "ports reused"),
+  );
+  return [
+    unlistedChain(rule),
+    chain("direct_local", [
+      rule(`meta skuid ${guard.agentUid} ${allow}`, "the agent itself"),
+      ...exceptions,
+      rule("goto unlisted", ""),
+    ]),
+    // The agent has already restored its own connections (agent/os/container-conntrack.ts).
+    chain("direct_containers", [
+      rule(`meta mark ${hex(BYPASS_MARK)} ${allow}`, "a firewall blocks the agent"),
+      rule("meta l4proto udp ct direction reply return", "replies"),
+      ...exceptions,
+      rule("goto reject_packet", ""),
+    ]),
+    chain("egress_local", toMesh("goto direct_local")),
+    chain("egress_containers", [
+      ...(backend === "nft" ? [] : [rule("meta l4proto udp return", "only nft redirects them")]),
+      ...toMesh("goto direct_containers"),
+    ]),
+    chain("unlist_out", unlist, nat("output")),
+    chain("unlist_in", [rule("iifname != @bridges return", ""), ...unlist], nat("prerouting")),
+  ];
+}
+
+const toEndpoints = (rule: MakeRule, verdict: string): string[] =>
+  FAMILIES.map((ip) =>
+    rule(`${ip} daddr . meta l4proto . th dport @endpoints_${ip} ${verdict}`, "mesh endpoints"),
+  );
+
+/**
+ * Handles a local packet in the middle of a connection that missed the redirect. If only its
+ * conntrack entry is lost, the packet is dropped: the agent restores the entry
+ * (conntrack-restore.ts), and the sender retransmits. Otherwise the connection is reset.
+ */
+const unlistedChain = (rule: MakeRule): GuardChain => ({
+  name: "unlisted",
+  hook: "",
+  rules: [
+    // One invalid packet does not show that its connection is broken.
+    rule("ct state invalid goto unknown_flow_drop", ""),
+    rule("ct state != new goto reject_packet", "cannot be restored"),
+    ...FAMILIES.flatMap((ip) => {
+      const key = connectionKey(ip);
+      return [
+        rule(
+          `${key} != @dropped_${ip} add @grace_${ip} { ${key} } add @dropped_${ip} { ${key} }`,
+          "",
+        ),
+        rule(`${key} @dropped_${ip} ${key} != @grace_${ip} goto reject_packet`, "not restored"),
+      ];
+    }),
+    rule("goto unknown_flow_drop", ""),
+  ],
+});
+
+/**
+ * Datagrams to endpoints and apps' replies keep their destination. Only a mark and a routing rule
+ * keep them on this host, and other programs can remove either. The final device is known only in
+ * `postrouting`.
+ */
+export const misroutedChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain => ({
+  name: "misrouted",
+  hook: "type filter hook postrouting priority 0; policy accept;",
+  rules: [
+    rule('oif "lo" return', ""),
+    rule(`meta mark ${hex(APP_MARK)} drop`, "replies to the agent"),
+    // Forwarded packets have no owner, so they do not match.
+    ...(guard.hasUdp
+      ? [
+          rule("meta l4proto != udp return", ""),
+          ...toEndpoints(rule, `meta skuid != ${guard.agentUid} drop`),
+        ]
+      : []),
+  ],
+});
