@@ -63,6 +63,8 @@ export interface Facts {
   /** The gateways through which hosts of other networks are reached. */
   readonly gateways: readonly GatewayFacts[];
   readonly firewall: Probed<Firewall>;
+  /** Paths of saved firewall configurations that contain the mesh's rules. */
+  readonly savedRules: readonly string[];
   /**
    * The installed rules compared with the plan. Undefined if there is no plan yet; see `dryRun`.
    */

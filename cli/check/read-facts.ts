@@ -31,6 +31,7 @@ import {
   readResolvConf,
 } from "./reading/names.ts";
 import { openFilesMaxOf, type Process, readProcesses } from "./reading/processes.ts";
+import { findSavedRules } from "./reading/saved-firewall.ts";
 import { readServer, type ServerFacts } from "./reading/server.ts";
 import { listenersAt, readListening } from "./reading/sockets.ts";
 import { readUnits } from "./reading/units.ts";
@@ -105,6 +106,7 @@ export async function readFacts(
     names,
     gateways,
     firewall,
+    savedRules: findSavedRules(),
     redirect,
     dryRun,
   };

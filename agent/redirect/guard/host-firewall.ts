@@ -28,7 +28,10 @@ export const ORIG_DST_PREFIX = "orig_dst";
 export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   const { listenerPorts, containerPort } = guard;
   const listeners = portsText(listenerPorts);
-  const all = portsText([...listenerPorts, [containerPort, containerPort]]);
+  // One range, because nft 1.0.6 lists a set of such ports in a form that it cannot load. Other
+  // programs' connections in this range get the destination that they already have.
+  const ports = [...listenerPorts.flat(), containerPort];
+  const all = `${Math.min(...ports)}-${Math.max(...ports)}`;
   const original = "ct direction original";
   const toOriginal = ["ip", "ip6"].map((ip) =>
     rule(

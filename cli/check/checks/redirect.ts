@@ -1,16 +1,28 @@
-// Checks that the redirect rules match the plan, and that no other rules precede them.
+// Checks that the redirect rules match the plan, that no other rules precede them, and that no saved
+// firewall contains them.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
+import { removeSavedRulesCommand } from "../reading/saved-firewall.ts";
 import { conflictingRulesOf } from "./conflicting-rules.ts";
 
 const { ok, warning, error, unseen } = findingsFor("redirect");
 const LINES_MAX = 8;
 
 export function checkRedirect(facts: Facts): readonly Finding[] {
-  if (facts.options.redirect === "none") return [ok("rules", "disabled (--redirect none)")];
-  return [...state(facts), ...dryRun(facts), ...conflictingRules(facts)];
+  if (facts.options.redirect === "none")
+    return [ok("rules", "disabled (--redirect none)"), ...saved(facts)];
+  return [...state(facts), ...dryRun(facts), ...conflictingRules(facts), ...saved(facts)];
 }
+
+const saved = ({ savedRules }: Facts): readonly Finding[] =>
+  savedRules.map((path) =>
+    warning(
+      "saved-firewall",
+      `${path} contains the mesh's rules, so it may fail to load, and this host would boot without its firewall`,
+      removeSavedRulesCommand(path),
+    ),
+  );
 
 function state({ redirect }: Facts): readonly Finding[] {
   if (redirect === undefined) return [];

@@ -199,6 +199,7 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
   },
   gateways: [],
   firewall: { ok: true, value: { iptables: [], nft: [] } },
+  savedRules: [],
   redirect: { ok: true, value: { is: "done", text: "the rules are as planned" } },
   dryRun: undefined,
   ...more,

@@ -88,6 +88,7 @@ export const BY_HAND: { readonly [check: string]: string } = {
   "ports/port-conflict": "an operator must move the other program to another port",
   "redirect/order": "see test/netns/check.test.ts",
   "redirect/past-the-agent": "an operator must restart the client",
+  "redirect/saved-firewall": "see test/netns/saved-firewall.test.ts",
   "redirect/dry-run": "an operator must fix the reported cause",
   "server/reach": "the fault is in the server or the network; see test/e2e/hosts/check.test.ts",
   "server/session": "clears once the errors reported before it are fixed",
