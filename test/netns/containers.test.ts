@@ -1,7 +1,10 @@
 // Tests the redirect for containers with their own network, routed by the host. Their mesh traffic
 // reaches the agent, and all other traffic passes untouched.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyRedirect, removeRedirect } from "../../agent/redirect/backends/apply.ts";
+import { applyRedirect } from "../../agent/redirect/backends/apply.ts";
+import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
+import { applyGuard } from "../../agent/redirect/guard/guard.ts";
+import { NO_OLDER } from "../../agent/redirect/guard/ruleset.ts";
 import {
   type Actor,
   AGENT_UID,
@@ -50,9 +53,9 @@ function suite(backend: Backend): void {
   });
   afterAll(() => lab.down());
 
+  const more = { endpoints: [[PEER.ip, ENDPOINT]], resolvers: [PEER.ip] } as const;
+  const plan = planned(backend, { containerBridges: ["bridge0"], ...more });
   const apply = async (): Promise<void> => {
-    const more = { endpoints: [[PEER.ip, ENDPOINT]], resolvers: [PEER.ip] } as const;
-    const plan = planned(backend, { containerBridges: ["bridge0"], ...more });
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
   };
   const expectRedirected = async (
@@ -104,10 +107,24 @@ function suite(backend: Backend): void {
   test("containers resolve mesh names and ordinary names", async () => {
     const order = { backend: backend.backend, resolvers: [PEER.ip], vip4: VIP4, vip6: VIP6 };
     expect(await agent.send<unknown>({ act: "capture", ...order })).toBe("capturing");
-    // With iptables and br_netfilter, queries cannot reach the agent. After the first one they go
-    // to the resolver directly.
-    if (backend.backend === "nft") expect(await resolveName("reviews")).toBe(VIP4);
-    else await resolveName("reviews");
+    if (backend.backend === "iptables") {
+      // With br_netfilter and without the guard, queries cannot reach the agent. After the first
+      // one they go to the resolver, which can reply only to masqueraded ones.
+      const by = `iptables-${backend.variant}` as const;
+      const route = (verb: string) =>
+        lab.runner.run(`ip -n ${lab.peer} route ${verb} 172.17.0.0/24 via ${HOST.ip}`.split(" "));
+      await lab.masquerade("add", CONTAINER.ip, by);
+      await route("del");
+      const query = { act: "query", socket: "kept", server: PEER.ip, question: "example.org" };
+      await container.send(query);
+      const retried = await container.send<string>({ ...query, withinMs: 5_000 });
+      await route("add");
+      await lab.masquerade("delete", CONTAINER.ip, by);
+      expect(retried).toBe(ORDINARY);
+      await lab.runner.run(["ipset", "flush", "ironmesh_probed_udp_ip"]);
+    }
+    expect((await applyGuard(plan, NO_OLDER, lab.guard, lab.runner)).ok).toBe(true);
+    expect(await resolveName("reviews")).toBe(VIP4);
     expect(await resolveName("example.org")).toBe(ORDINARY);
   });
 
@@ -129,7 +146,7 @@ function suite(backend: Backend): void {
   });
 
   test("containers reach endpoints directly after the redirect is removed", async () => {
-    expect((await removeRedirect(lab.runner)).ok).toBe(true);
+    expect((await removeGuarded(lab.guard, lab.runner)).ok).toBe(true);
     await reaches(container, PEER.ip, ENDPOINT);
   });
 }

@@ -14,7 +14,7 @@ import {
   UDP_MASK,
   UNREACHABLE_MARK,
 } from "../../os/sys/marks.ts";
-import { nftElement, portsText } from "../backends/nft.ts";
+import { nftChains, nftElement, portsText } from "../backends/nft.ts";
 import { hookDifferences } from "../backends/nft-hooks.ts";
 import type { TableView } from "../backends/nft-kernel.ts";
 import type { AddressPort } from "../plan/input.ts";
@@ -165,6 +165,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     ...(form === "copy" ? [] : [...containerChains(plan, rule), ...origDstChains(plan, rule)]),
     ...(form === "copy" ? [] : tproxyChains(plan, rule, conflictRules(plan, rule, "return"))),
     ...(form === "owned" ? [zoneChain(rule)] : []),
+    ...(form === "copy" ? [] : bridgedDnsChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
     {
       name: "hook_out",
@@ -207,6 +208,20 @@ const zoneChain = (rule: MakeRule): GuardChain => ({
     `meta mark & ${hex(PUBLISHED_MASK)} == ${hex(PUBLISHED_MARK)} ct original zone set ${APP_ZONE}`,
   ].map((text) => rule(text, "agent to app")),
 });
+
+/**
+ * With br_netfilter, containers' queries need a chain that runs earlier than iptables can
+ * (planBridged() in plan/udp.ts). The guard therefore holds it for that backend.
+ */
+function bridgedDnsChains({ backend, chains, families }: RedirectPlan): GuardChain[] {
+  if (backend === "nft") return [];
+  const bridged = chains.filter(({ name }) => name === "dns_bridged");
+  return nftChains({ families, chains: bridged }).map(({ name, type, lines }) => ({
+    name,
+    hook: type,
+    rules: lines,
+  }));
+}
 
 /**
  * Conntrack label on UDP flows that the agent has replied to. If the program has closed its socket,

@@ -200,6 +200,18 @@ const planDns = (input: RedirectInput): Chain[] => [
       },
     ],
   },
+  {
+    // Conntrack keeps no entry for a dropped query. With an entry, the client's retry would be
+    // forwarded as part of this flow, without being masqueraded, and would get no response.
+    name: "dns_undelivered",
+    table: "filter",
+    entry: { hook: "input", matches: [udp, dnsPorts, { is: "marked", mark: NAMES_MARK }] },
+    rules: [
+      { matches: [udp, { is: "transparent_socket" }], verdict: { is: "return" }, why: "the agent" },
+      { matches: [local], verdict: { is: "return" }, why: "a resolver on this host" },
+      { matches: [udp], verdict: { is: "drop" }, why: "the client retries" },
+    ],
+  },
 ];
 
 /** `udp` stands for DNS. Firewalls may accept DNS but no other datagrams. */

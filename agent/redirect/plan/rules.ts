@@ -145,6 +145,7 @@ export type ChainName =
   | "dns_containers"
   | "dns_containers_in"
   | "dns_bridged"
+  | "dns_undelivered"
   | "udp_out"
   | "udp_owner"
   | "udp_in"

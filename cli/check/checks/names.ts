@@ -34,14 +34,17 @@ export function checkNames(facts: Facts): readonly Finding[] {
   ];
 }
 
-/** See ADR 25. */
+/** The guard captures these queries if nft can load it (ADR 25). */
 const inContainers = (facts: Facts): readonly Finding[] =>
-  facts.kernel.filtersBridges === true && agentOf(facts)?.status.redirect.backend === "iptables"
+  facts.kernel.filtersBridges === true &&
+  agentOf(facts)?.status.redirect.backend === "iptables" &&
+  facts.firewall.ok &&
+  !facts.firewall.value.nft.some(({ name }) => name === "dns_bridged")
     ? [
         warning(
           "containers",
-          "containers cannot resolve mesh names: the iptables back end cannot capture their DNS queries while br_netfilter is on",
-          "echo redirect nft >> /etc/ironmesh/agent.conf; systemctl restart ironmesh-agent",
+          "containers cannot resolve mesh names: iptables alone cannot capture their DNS queries while br_netfilter is on",
+          "install nftables, then: systemctl restart ironmesh-agent",
         ),
       ]
     : [];

@@ -323,12 +323,16 @@ test("DNS checks: no resolver, an uncapturable one, a silent one, and a name tha
   expect(only(names({ byResolved: { ...mesh, result: elsewhere } })).hint).toContain("nsswitch");
 });
 
-test("DNS checks: container queries that the iptables redirect cannot capture", () => {
+test("DNS checks: container queries that iptables cannot capture without nft", () => {
   const kernel = { ...healthy.kernel, filtersBridges: true };
   const { status } = agentFacts();
   const redirect = { ...status.redirect, backend: "iptables" };
   const agent = { ok: true, value: agentFacts({ status: { ...status, redirect } }) } as const;
-  expect(only(healthyFacts({ kernel, agent })).hint).toContain("redirect nft");
+  expect(only(healthyFacts({ kernel, agent })).hint).toContain("install nftables");
+  const chain = { table: "inet ironmesh_guard", name: "dns_bridged", verdicts: [], calls: [] };
+  const nft = [{ ...chain, hook: undefined, type: undefined, priority: undefined }];
+  const firewall = { ok: true, value: { iptables: [], nft } } as const;
+  expect(problems(healthyFacts({ kernel, agent, firewall }))).toEqual([]);
   expect(problems(healthyFacts({ kernel }))).toEqual([]);
 });
 

@@ -82,11 +82,6 @@ for (const backend of can ? ["iptables", "nft"] : [])
     beforeAll(async () => {
       mesh = await Mesh.up([], ["--redirect", backend], [], undefined, async (hosts) => {
         container = await addContainer(hosts, "a");
-        // With bridge netfilter on, mesh names do not resolve in containers under the iptables
-        // redirect (docs/tasks/containers.md).
-        const filter = "net.bridge.bridge-nf-call-iptables=0";
-        if (backend === "iptables")
-          await hosts.run("a", ["sysctl", "-qew", filter], { uid: 0, capabilities: ["net_admin"] });
         const app = await hosts.nodeProgram(
           new URL("../programs/callers-app.ts", import.meta.url).pathname,
         );
