@@ -352,6 +352,28 @@ function suite(backend: Backend): void {
     await expectRedirectedTo(15_001, unmanaged, PEER.ip, APP);
   });
 
+  test("with the redirect's rules flushed, sendto() does not fail, and an app's reply reaches the agent", async () => {
+    await emptyRedirect();
+    for (const [address, port] of [
+      [VIP4, SYSLOG],
+      [PEER.ip, APP],
+      [PEER.ip6, APP],
+      ["127.0.0.1", APP],
+    ] as const)
+      expect([
+        address,
+        await unmanaged.send({ act: "shout", address, port, text: "lost" }),
+      ]).toEqual([address, "sent"]);
+    for (const [from, address] of [
+      [PEER.ip, HOST.ip],
+      [PEER.ip6, HOST.ip6],
+    ] as const)
+      expect(await agent.send<string>({ act: "callApp", address, port: APP, from })).toEndWith(
+        from,
+      );
+    expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
+  });
+
   test("with the redirect's rules flushed and the guard process dead, no app's reply leaves the host", async () => {
     const ofPeer = hostRunner(["ip", "netns", "exec", lab.peer]);
     const count = `table inet probe { chain in { type filter hook prerouting priority -300; udp sport ${APP} counter; }; }`;

@@ -38,6 +38,7 @@ import {
   tproxyChains,
 } from "./firewalld.ts";
 import { GUARD_PRIORITY, ORIG_DST_PREFIX, origDstChains } from "./host-firewall.ts";
+import { discardChains } from "./udp-discard.ts";
 import { sessionChains } from "./udp-sessions.ts";
 
 /**
@@ -160,7 +161,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     { name: "local", hook: "", rules: localRules(plan, form, rule) },
     ...(form === "copy" ? copyEgressChains(plan, rule) : unknownFlowChains(plan, rule)),
     ...(form === "copy" ? [] : [misroutedChain(plan, rule)]),
-    ...(udp?.called ?? []),
+    ...(udp?.chains ?? []),
     ...(plan.resolvers.length > 0 ? [dnsChain(rule)] : []),
     ...(form === "copy" ? [] : [...containerChains(plan, rule), ...origDstChains(plan, rule)]),
     ...(form === "copy" ? [] : tproxyChains(plan, rule, conflictRules(plan, rule, "return"))),
@@ -373,17 +374,32 @@ function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string
   ];
 }
 
-function replyRules({ guard, families }: RedirectPlan, rule: MakeRule): string[] {
-  const mark = hex(APP_MARK);
-  const byAgent = `meta skuid ${guard.agentUid} meta mark ${mark}`;
-  return families.flatMap((ip) => [
-    rule(`${byAgent} update @clients_${ip} { ${ip} saddr . th sport }`, "clients"),
-    rule(
-      `udp sport @udp_ports meta mark != ${mark} ${ip} daddr . th dport @clients_${ip} drop`,
-      "replies to clients",
+/** Matches an app's reply to a client of the agent, if the redirect has not marked it. */
+const unmarkedReplies = ({ families }: RedirectPlan): string[] =>
+  families.map(
+    (ip) =>
+      `udp sport @udp_ports meta mark != ${hex(APP_MARK)} ${ip} daddr . th dport @clients_${ip}`,
+  );
+
+function replyRules(plan: RedirectPlan, rule: MakeRule): string[] {
+  const byAgent = `meta skuid ${plan.guard.agentUid} meta mark ${hex(APP_MARK)}`;
+  return [
+    ...plan.families.map((ip) =>
+      rule(`${byAgent} update @clients_${ip} { ${ip} saddr . th sport }`, "clients"),
     ),
-  ]);
+    ...unmarkedReplies(plan).map((match) => rule(`${match} drop`, "replies to clients")),
+  ];
 }
+
+/** Matches datagrams to workloads of this host, and to mesh endpoints. */
+const DECLARED_DATAGRAMS = [
+  "udp dport @udp_ports fib daddr type local",
+  // Broadcast, multicast and anycast addresses are not of type local, but loopback delivers them
+  // too.
+  'udp dport @udp_ports oif "lo"',
+  "ip daddr . meta l4proto . th dport @endpoints_ip",
+  "ip6 daddr . meta l4proto . th dport @endpoints_ip6",
+];
 
 /**
  * Filter chains are needed, because only first packets pass a NAT chain. `egress_out` runs after
@@ -411,16 +427,10 @@ function udpRules(
   plan: RedirectPlan,
   form: GuardForm,
   rule: MakeRule,
-): { called: GuardChain[]; output: string[]; input: string[] } {
+): { chains: GuardChain[]; output: string[]; input: string[] } {
   const { guard, resolvers } = plan;
   const marked = `meta mark & ${hex(UDP_MASK)} == ${hex(UDP_MARK)}`;
-  const sent = [
-    ...(form === "copy"
-      ? []
-      : [
-          ...replyRules(plan, rule),
-          rule(`meta mark ${hex(REPLY_MARK)} ct label set ${REPLIED_LABEL}`, "replies to programs"),
-        ]),
+  const allowed = [
     rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
     ...conflictRules(plan, rule, "return"),
     rule(`${marked} return`, "redirected"),
@@ -429,14 +439,20 @@ function udpRules(
     ...(resolvers.length > 0
       ? [rule(`th dport 53 meta mark ${hex(DNS_MARK)} return`, "redirected DNS")]
       : []),
-    ...(form === "copy" ? [] : [rule(LABELLED_DATAGRAM, "containers")]),
-    rule("udp dport @udp_ports fib daddr type local goto refuse", "workloads"),
-    // Broadcast, multicast and anycast addresses are not of type local, but loopback delivers them
-    // too.
-    rule('udp dport @udp_ports oif "lo" goto refuse', "workloads"),
-    rule("ip daddr . meta l4proto . th dport @endpoints_ip goto refuse", "mesh endpoints"),
-    rule("ip6 daddr . meta l4proto . th dport @endpoints_ip6 goto refuse", "mesh endpoints"),
   ];
+  const sent = [
+    ...(form === "copy"
+      ? []
+      : [
+          ...replyRules(plan, rule),
+          rule(`meta mark ${hex(REPLY_MARK)} ct label set ${REPLIED_LABEL}`, "replies to programs"),
+        ]),
+    ...allowed,
+    ...(form === "copy" ? [] : [rule(LABELLED_DATAGRAM, "containers")]),
+    ...DECLARED_DATAGRAMS.map((match) => rule(`${match} goto refuse`, "not redirected")),
+  ];
+  // The copy does not see loopback datagrams arrive, so it cannot discard them there.
+  const discard = { allowed, replies: unmarkedReplies(plan), declared: DECLARED_DATAGRAMS };
   const arrived = [
     rule("socket transparent 1 return", "redirected"),
     rule(`iifname "lo" ${marked} goto refuse`, "half of the redirect is gone"),
@@ -445,9 +461,10 @@ function udpRules(
     rule("udp dport @udp_ports goto refuse", "workloads"),
   ];
   return {
-    called: [
+    chains: [
       { name: "udp_out", hook: "", rules: sent },
       { name: "udp_in", hook: "", rules: arrived },
+      ...(form === "copy" ? [] : discardChains(plan, discard, rule)),
     ],
     output: [
       rule("meta l4proto udp goto udp_out", ""),

@@ -1,0 +1,63 @@
+// Discards local datagrams that missed the redirect, without an error for their sender.
+//
+// Rule: an app sees at most lost datagrams. A drop in `output` makes sendto() fail with EPERM, which
+// ends many servers. So a mark routes such a datagram to loopback, and the guard drops it on arrival.
+// An app's reply gets the mark that the redirect would have set, and so still reaches the agent.
+import { APP_MARK, UDP_MARK } from "../../os/sys/marks.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import { hex } from "../plan/rules.ts";
+import type { GuardChain, MakeRule } from "./chain.ts";
+
+/** After the redirect's chains have set their marks, and before NAT. */
+const AFTER_MANGLE = -140;
+/** Before other programs can overwrite the mark, as wg-quick(8) does. */
+const BEFORE_RAW = -400;
+
+export interface DatagramRules {
+  /** Rules that return for datagrams which may be sent as they are. */
+  readonly allowed: readonly string[];
+  /** Matches of apps' replies that lack their mark. */
+  readonly replies: readonly string[];
+  /** Matches of datagrams to declared ports. */
+  readonly declared: readonly string[];
+}
+
+export function discardChains(
+  { guard }: RedirectPlan,
+  { allowed, replies, declared }: DatagramRules,
+  rule: MakeRule,
+): GuardChain[] {
+  // No listener has port 0, so the redirect never sets this mark.
+  const mark = hex(UDP_MARK);
+  const byApp = `meta skuid != ${guard.agentUid}`;
+  return [
+    {
+      name: "discard_out",
+      hook: `type route hook output priority ${AFTER_MANGLE}; policy accept;`,
+      rules: [
+        rule("meta l4proto != udp return", ""),
+        ...replies.map((match) =>
+          rule(`${match} ${byApp} meta mark set ${hex(APP_MARK)} return`, "replies to clients"),
+        ),
+        ...allowed,
+        ...declared.map((match) => rule(`${match} meta mark set ${mark} return`, "not redirected")),
+      ],
+    },
+    {
+      // Conntrack keeps the flow. A container runtime's DNAT would still apply after the repair.
+      name: "discard_pin_dst",
+      hook: "type nat hook output priority -104; policy accept;",
+      rules: ["ip", "ip6"].map((ip) =>
+        rule(
+          `meta nfproto ${ip === "ip" ? "ipv4" : "ipv6"} meta mark ${mark} dnat ${ip} to ${ip} daddr`,
+          "no NAT",
+        ),
+      ),
+    },
+    {
+      name: "discard_in",
+      hook: `type filter hook prerouting priority ${BEFORE_RAW}; policy accept;`,
+      rules: [rule(`meta mark ${mark} goto reject_packet`, "not redirected")],
+    },
+  ];
+}
