@@ -15,7 +15,8 @@ import { postJson } from "../agent/control/client/server-client.ts";
 import { type OwnCertificate, serverTls } from "../agent/control/client/server-tls.ts";
 import { GossipSession } from "../agent/control/gossip/gossip-session.ts";
 import { PoolList } from "../agent/control/gossip/member-list.ts";
-import { removeDrafts, writeAtomicSync } from "../agent/io/atomic-file.ts";
+import { removeDrafts } from "../agent/io/atomic-file.ts";
+import { StateFiles } from "../agent/io/state-files.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
 import { openSigningKey, signText } from "../agent/pki/signature.ts";
@@ -67,7 +68,8 @@ import { storedPart } from "./sources/part-change.ts";
 import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
 import type { ConsulAccess } from "./store/open-consul.ts";
-import { openEmbeddedStore } from "./store/open-embedded.ts";
+import { CA_HASH_FILE, openEmbeddedStore } from "./store/open-embedded.ts";
+import { Receipts } from "./store/rollback.ts";
 import type { Store } from "./store/store.ts";
 import { EdgeHistory } from "./traffic/edge-history.ts";
 import { MeshTraffic } from "./traffic/mesh-traffic.ts";
@@ -143,7 +145,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   const names = new ServerNames(config.advertise, deps.hostAddresses ?? hostAddresses);
   mkdirSync(config.stateDir, { recursive: true, mode: 0o700 });
   chmodSync(config.stateDir, 0o700);
-  const files = new CaFiles(config.stateDir);
+  const stateFiles = new StateFiles(config.stateDir, deps);
+  const files = new CaFiles(config.stateDir, stateFiles);
   const { certificateLifetimeMs } = config;
   const meter = new ServerMeter();
   const issuer = await Issuer.open(config.trustDomain, {
@@ -162,7 +165,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       log,
     });
     // Lets users with access to the state directory read the CA hash, to log in or to verify it.
-    writeAtomicSync(join(config.stateDir, "ca-sha256"), `${issuer.caSha256}\n`);
+    await stateFiles.store(CA_HASH_FILE, `${issuer.caSha256}\n`);
     const signer = new ServerSigner();
     const edges = new EdgeHistory({ clock, log });
     const seriesFile = join(config.stateDir, "traffic-series");
@@ -189,7 +192,13 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     let gossip: GossipSession | undefined;
     const vault = new Vault(issuer.vaultKey);
     let rollouts: RolloutController | undefined;
+    const receipts = new Receipts(issuer.storeSealKey);
     const hub: Hub = new Hub({
+      receiptFor: (position) => receipts.issue(position),
+      onReceipt: (receipt) => {
+        const position = receipts.open(receipt);
+        if (position !== undefined) void store.expectAtLeast(position);
+      },
       signer,
       meter,
       clock,
@@ -284,7 +293,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         (await postJson(new URL(READY_PATH, url), {}, serverTls(trust(), undefined))).ok,
       handOver: () => hub.handOver(),
     });
-    const localAccess = createLocalAccess(config.stateDir);
+    const localAccess = createLocalAccess(stateFiles);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
     const app = createApp({
       store,
@@ -313,11 +322,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       onResponse: (route, status) => meter.onResponse(route, status),
       servers: () => presence.urls,
       otherServers: () => presence.others,
-      isReady: () => presence.isReady,
+      storeFailure: () => presence.storeFailure,
       members: () => gossip?.members ?? [],
       rollouts: () => rollouts?.views() ?? [],
       flappingAddress: (host) => addresses?.flappingAddress(host),
-      sources: (state) => sources.statuses(state),
+      sources: (state) => sources.statuses(state, catalogLink?.rejections()),
       isElsewhere,
       absent,
       returnGraceMs,
@@ -397,7 +406,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         userSessions,
         limits,
         localSha256: localAccess.sha256,
-        isReady: () => presence.isReady,
+        isReady: () => presence.storeFailure === undefined,
       }),
     );
     const sessionFacts = {
@@ -426,7 +435,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       },
     );
     ({ port } = await listener.listen(config.listen.address, config.listen.port));
-    localAccess.open({
+    await localAccess.open({
       server: urlOf(localAddressOf(config.listen.address), port),
       caPem: issuer.trustBundle.join(""),
     });
@@ -450,7 +459,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       operatorTokenFile,
       routes: routesOf(app),
       close: async () => {
-        localAccess.close();
+        void localAccess.close();
         orders.stop();
         renewal.cancel();
         live.close();
@@ -471,9 +480,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         hub.close();
         await listener.close();
         await store.close();
+        await stateFiles.pause();
       },
     };
   } catch (cause) {
+    await stateFiles.pause();
     await store.close();
     throw cause;
   }
@@ -505,7 +516,7 @@ async function joinPool(
     { ...deps, random, heartbeats: WATCHED_BY_OTHERS, onHealth: () => undefined },
   );
   hub.gossip.addServer();
-  const list = new PoolList({}, { ...deps, onChange: (pool) => session.update(pool) });
+  const list = new PoolList({ ...deps, onChange: (pool) => session.update(pool) });
   const feed = hub.gossip.feedFor(SERVER_MEMBER, undefined);
   hub.gossip.onMembers = () => {
     const message = feed();

@@ -1,12 +1,15 @@
 // Wires up an agent's control plane client: serves the configuration stored on disk first, then
 // connects to the config server. agent.ts supplies kernel access and the callbacks to the data
 // threads. Nothing here makes traffic decisions.
+
+import { hostIdentity } from "../api/schema/spiffe.ts";
 import type { DecisionResponse } from "../api/session/decisions.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import { Lazy } from "../base/lazy.ts";
 import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
 import type { Slots } from "../base/slots.ts";
+import type { StateFiles } from "../io/state-files.ts";
 import type { TableView } from "../observe/metrics/prometheus.ts";
 import { startCompilerThread } from "../os/sys/thread.ts";
 import type { TrustBundle } from "../pki/trust-bundle.ts";
@@ -18,6 +21,7 @@ import { type ClientConfig, HttpsServerClient, type ServerClient } from "./clien
 import { type ServerTlsOptions, serverTls } from "./client/server-tls.ts";
 import { ConfigApplier, loadCompiler, type StepGate } from "./config/applier.ts";
 import { CompilerThreads } from "./config/compiler-threads.ts";
+import { readClosedSnapshot } from "./config/guarded-ports.ts";
 import { DiskSnapshotStore } from "./config/snapshot-store.ts";
 import type { PoolList } from "./gossip/member-list.ts";
 import { CertificateRenewer } from "./identity/certificate-renewer.ts";
@@ -27,6 +31,7 @@ import { DiskIdentityFiles } from "./identity/identity-files.ts";
 import { EdgeReporter } from "./session/edge-reporter.ts";
 import { RolloutReporter } from "./session/rollout-reporter.ts";
 import { ServerSession, type SessionDeps } from "./session/server-session.ts";
+import { StorageReporter } from "./session/storage-reporter.ts";
 import { WebSocketTransport } from "./session/websocket-transport.ts";
 import {
   type HostState,
@@ -34,13 +39,12 @@ import {
   openTrust,
   readHostState,
   recordRemoval,
-  writeTrust,
+  storeTrust,
 } from "./state/host-state.ts";
 import { AGENT_BUILD } from "./state/options.ts";
 import type { ThreadKeys } from "./supervisor/thread-messages.ts";
 
 export interface ControlConfig {
-  readonly stateDir: string;
   readonly agentVersion: string;
   /** Range of shared-memory slots for clusters and endpoints: [slotFirst, slotCapacity). */
   readonly slotFirst: number;
@@ -48,6 +52,7 @@ export interface ControlConfig {
 }
 
 export interface ControlDeps {
+  readonly files: StateFiles;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly random: Random;
@@ -66,6 +71,8 @@ export interface ControlDeps {
    * rejects.
    */
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
+  /** Called at startup if the stored version is lost. See readClosedSnapshot(). */
+  onSnapshotLost?(closed: Snapshot): void;
   /** Receives the gossip member list from the server. Undefined if this agent does not gossip. */
   readonly pool?: PoolList | undefined;
   /** Explains one of this host's denials to the server. Undefined if unsupported. */
@@ -87,7 +94,7 @@ export interface Control {
   /** For one-off requests to the config server. */
   readonly client: ServerClient;
   readonly trust: TrustBundle;
-  /** Resolves when pending writes are on disk. */
+  /** Resolves after an attempt to store all state. */
   stop(): Promise<void>;
   /** Restarts after stop(), when the successor process failed to take over. */
   resume(): void;
@@ -101,10 +108,11 @@ export interface Control {
  * afterwards.
  */
 export async function startControl(config: ControlConfig, deps: ControlDeps): Promise<Control> {
-  const host = await openHost(config.stateDir);
-  const trust = await openTrust(config.stateDir);
-  const choice = await openServerChoice(config.stateDir, host, deps);
-  const identities: CertificateRenewer = makeIdentities(config, { ...deps, choice }, host, trust);
+  const { files } = deps;
+  const host = await openHost(files.directory);
+  const trust = await openTrust(files);
+  const choice = await openServerChoice(files, host, deps);
+  const identities: CertificateRenewer = makeIdentities({ ...deps, choice }, host, trust);
   let successorKeys: ThreadKeys | undefined;
   const tls = (): ServerTlsOptions =>
     serverTls(trust, successorKeys?.identities[0] ?? identities.own);
@@ -121,7 +129,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   const stepDeps: StepDeps = {
     ...deps,
     host: host.host,
-    stateDir: config.stateDir,
+    stateDir: files.directory,
     trust,
     client,
     identities: () => identities.identities,
@@ -138,8 +146,18 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     evaluate: async (step) => (await adoptSteps.load()).evaluate(step),
     update: (step) => adoptSteps.value?.update(step),
   };
-  const applier: ConfigApplier = makeConfigApplier(config, { ...deps, onSnapshot, steps }, host);
-  const credentials = new GatewaySecrets(config.stateDir, deps);
+  const reportStorage = (): void => session.reportStorage();
+  const applier: ConfigApplier = makeConfigApplier(
+    config,
+    { ...deps, onSnapshot, steps, onWritten: reportStorage },
+    host,
+  );
+  const storage = new StorageReporter(hostIdentity(host.trustDomain, host.host), {
+    files,
+    unstoredFrom: () => applier.unstoredFrom,
+    onChange: reportStorage,
+  });
+  const credentials = new GatewaySecrets(deps);
   const session: ServerSession = new ServerSession(
     {
       host: host.host,
@@ -152,8 +170,9 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       transport: new WebSocketTransport({ ...deps, tls }),
       applier,
       credentials,
+      storage,
       choice,
-      onRemoved: () => void recordRemoval(config.stateDir, host, deps.log),
+      onRemoved: () => recordRemoval(files, host),
       // Loaded lazily, to keep ASN.1 out of startup.
       verifySigned: async (signed) =>
         (await import("./session/manifest.ts")).verifySigned(signed, trust, deps.clock.wallMs()),
@@ -170,7 +189,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     snapshot: () => applier.snapshot,
     report: (report) => session.report(report),
   });
-  await identities.boot();
+  await Promise.all([identities.boot(), storage.load()]);
   identities.start();
   reporter.start();
   await applier.bootCompiled();
@@ -179,6 +198,13 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     .bootSources()
     .catch((cause: unknown) =>
       deps.log.error("cannot load the stored configuration", { cause: String(cause) }),
+    )
+    .then(async () => {
+      const closed = applier.snapshot === undefined ? await readClosedSnapshot(files) : undefined;
+      if (closed !== undefined && !isStopped) deps.onSnapshotLost?.(closed);
+    })
+    .catch((cause: unknown) =>
+      deps.log.error("cannot read the guarded ports", { cause: String(cause) }),
     )
     .finally(() => {
       if (isStopped) return;
@@ -202,6 +228,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       credentials.stop();
       identities.stop();
       await applier.flush();
+      await files.flush();
     },
     resume: () => {
       isStopped = false;
@@ -223,7 +250,6 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
 }
 
 function makeIdentities(
-  { stateDir }: ControlConfig,
   deps: ControlDeps & { readonly choice: ClientConfig },
   host: HostState,
   trust: TrustBundle,
@@ -235,14 +261,14 @@ function makeIdentities(
     { host: host.host },
     {
       ...deps,
-      files: new DiskIdentityFiles({ stateDir }, deps),
+      files: new DiskIdentityFiles(deps),
       client: new HttpsServerClient(deps.choice, { tls }),
       maker: new PkiCertificateMaker({ trustDomain: host.trustDomain }, deps.clock),
       trust,
       onIdentities: publishKeys,
-      onTrust: async () => {
+      onTrust: () => {
         publishKeys();
-        await writeTrust(stateDir, trust);
+        storeTrust(deps.files, trust);
       },
     },
   );
@@ -251,15 +277,15 @@ function makeIdentities(
 
 function makeConfigApplier(
   config: ControlConfig,
-  deps: ControlDeps & { readonly steps: StepGate },
+  deps: ControlDeps & { readonly steps: StepGate; onWritten(): void },
   host: HostState,
 ): ConfigApplier {
-  const { stateDir, slotFirst, slotCapacity } = config;
+  const { slotFirst, slotCapacity } = config;
   return new ConfigApplier(
     { host: host.host, slotFirst, slotCapacity },
     {
       ...deps,
-      store: new DiskSnapshotStore({ stateDir, build: AGENT_BUILD }, deps),
+      store: new DiskSnapshotStore({ build: AGENT_BUILD }, deps),
       compile: loadCompiler,
       threadCompiler: new CompilerThreads({ log: deps.log, start: startCompilerThread }),
     },

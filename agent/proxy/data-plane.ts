@@ -353,6 +353,7 @@ export class DataPlane implements ProxyContext {
     caller: Share = this.#callerOf(stream),
   ): MeshView | undefined {
     if (this.view === undefined) this.refuse(stream, "no_snapshot", { destination });
+    else if (stream.peerExpiry?.isExpired === true) this.refuse(stream, "expired", { destination });
     else if (!this.context.claimCapacity(caller))
       this.refuse(stream, "connection_limit", { destination });
     else return this.view;
@@ -403,6 +404,8 @@ export class DataPlane implements ProxyContext {
       destination: what.destination ?? NO_DESTINATION,
       request: undefined,
     });
+    // The client's snapshot may still list an endpoint that was removed here.
+    if (reason === "not_declared") stream.resetUnprocessed?.();
     stream.reset();
   }
 

@@ -112,6 +112,8 @@ tests:
       - { series: 'ironmesh_agent_ready{instance="b"}', values: "1x10" }
       - { series: 'ironmesh_config_rejected{instance="a"}', values: "1x10" }
       - { series: 'ironmesh_config_rejected{instance="b"}', values: "0x10" }
+      - { series: 'ironmesh_state_write_failed{instance="a"}', values: "1x10" }
+      - { series: 'ironmesh_state_write_failed{instance="b"}', values: "0x10" }
       - { series: 'ironmesh_series_overflow{instance="a"}', values: "1x10" }
       - { series: 'ironmesh_series_overflow{instance="b"}', values: "0x10" }
       - { series: 'ironmesh_server_ready{instance="a"}', values: "0x10" }
@@ -125,7 +127,12 @@ tests:
         alertname: IronmeshAgentNotReady
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "The agent serves no configuration, or its redirect is missing. Run `meshctl check` on the host." }
+            exp_annotations: { summary: "The agent lacks its configuration, its redirect or a valid certificate. Run `meshctl check` on the host." }
+      - eval_time: 10m
+        alertname: IronmeshStateNotStored
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The agent cannot write its state, so a restart would use older policies. Run `meshctl check` on the host." }
       - eval_time: 10m
         alertname: IronmeshConfigRejected
         exp_alerts:
@@ -140,7 +147,7 @@ tests:
         alertname: IronmeshStoreUnreachable
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "The config server cannot reach Consul, so it stores no changes." }
+            exp_annotations: { summary: "The config server stores no changes. Consul is unreachable, or the store was rolled back." }
       - eval_time: 10m
         alertname: IronmeshConnectionsNearLimit
         exp_alerts:

@@ -1,9 +1,11 @@
 // Opens the Consul store for a config server. The token comes from a file that only its owner can
-// read. The last seen position is recorded in the state directory, so that a Consul that lost its
-// data is not mistaken for a new one.
-import { existsSync, readFileSync, statSync, writeFileSync } from "node:fs";
+// read. The last seen position is recorded in the state directory, so that a restarted server
+// notices a Consul that lost its data or was restored.
+import { existsSync, readFileSync, statSync } from "node:fs";
+import { basename } from "node:path";
 import * as z from "zod";
 import { SeededRandom } from "../../agent/base/clock.ts";
+import { StateFiles } from "../../agent/io/state-files.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { ConsulStore } from "./consul.ts";
 import { type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul-state.ts";
@@ -30,8 +32,10 @@ export interface ConsulStoreOptions extends ConsulAccess {
 export function openConsulClient({ url, tokenFile, caFile }: ConsulAccess): ConsulClient {
   return new ConsulClient({
     url,
-    token: tokenFile === undefined ? undefined : readToken(tokenFile),
-    caPem: caFile === undefined ? undefined : readFileSync(caFile, "utf8"),
+    credentials: () => ({
+      token: tokenFile === undefined ? undefined : readToken(tokenFile),
+      caPem: caFile === undefined ? undefined : readFileSync(caFile, "utf8"),
+    }),
   });
 }
 
@@ -43,6 +47,9 @@ export async function openConsulStore(
   const note = consulNote(stateDir);
   const consul = openConsulClient(options);
   const random = new SeededRandom(epoch ^ process.pid);
+  const files = new StateFiles(stateDir, deps);
+  const onPosition = ({ epoch, version }: Position): void =>
+    void files.store(basename(note), `${JSON.stringify({ epoch, version })}\n`);
   try {
     const store = await ConsulStore.open(
       {
@@ -54,11 +61,23 @@ export async function openConsulStore(
           ? { seen: readSeen(note), first: () => emptyInitialState(options) }
           : { first: options.first }),
       },
-      { ...deps, consul, random },
+      {
+        ...deps,
+        consul,
+        random,
+        onPosition,
+        onClose: () => files.pause(),
+      },
     );
-    writeFileSync(note, `${JSON.stringify(await store.position())}\n`, { mode: 0o600 });
+    await files.flush();
+    // After a migration, only this file keeps the server from returning to its embedded store.
+    if (options.first !== undefined && files.problem !== undefined) {
+      await store.close();
+      throw new Error(files.problem);
+    }
     return store;
   } catch (cause) {
+    await files.pause();
     consul.close();
     throw cause;
   }

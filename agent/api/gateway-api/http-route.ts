@@ -1,12 +1,15 @@
 // Schema of gateway.networking.k8s.io HTTPRoute, which routes requests to a Gateway, or to a
 // Service from within the mesh.
 // https://gateway-api.sigs.k8s.io/reference/spec/#httproute
+
 import * as z from "zod";
 import { parseDuration } from "../schema/duration.ts";
 import { headerName } from "../schema/http-fields.ts";
+import { regexReason } from "../schema/regex.ts";
 import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
 import {
   across,
+  asciiReason,
   atLeast,
   duration,
   durationOrZero,
@@ -14,7 +17,6 @@ import {
   list,
   nonEmpty,
   type Report,
-  regexReason,
 } from "../schema/schema-parts.ts";
 import { backendFilters, type FilterSpec, filters } from "./route-filters.ts";
 
@@ -34,7 +36,7 @@ function checkRegex({ type, value = "" }: Compared, report: Report): void {
 }
 
 /** Patterns that can never match, because request paths are normalised before routing. */
-const UNNORMALIZED_PATH = /\/\/|\/\.{1,2}(?:\/|$)|%2f|[#?\s]/i;
+const UNNORMALIZED_PATH = /\/\/|\/\.{1,2}(?:[/;]|$)|%2f|[#?\s]/i;
 const pathMatch = fields({
   type: z
     .enum(["PathPrefix", "Exact", "RegularExpression"])
@@ -51,6 +53,8 @@ const pathMatch = fields({
   across((given, report) => {
     checkRegex(given, report);
     const { type, value = "/" } = given;
+    const reason = type === "RegularExpression" ? undefined : asciiReason(value);
+    if (reason !== undefined) report(reason, "value");
     if (type !== "RegularExpression" && (!value.startsWith("/") || UNNORMALIZED_PATH.test(value)))
       report(
         "must be a path that starts with `/`, without `//`, `/../`, query or fragment",

@@ -1,15 +1,17 @@
 // Schema of the match conditions of a VirtualService's HTTP route.
+
 import * as z from "zod";
 import { headerOrClaimName } from "../schema/http-fields.ts";
 import { MATCH_ANY } from "../schema/policy-values.ts";
+import { regexReason } from "../schema/regex.ts";
 import {
   across,
+  asciiReason,
   fields,
   labels,
   list,
   nonEmpty,
   port,
-  regexReason,
 } from "../schema/schema-parts.ts";
 
 const regexOrAnything = z.string().check(
@@ -27,7 +29,9 @@ const stringMatch = fields(
     prefix: nonEmpty.optional().describe("Matches the beginning of the value."),
     regex: regexOrAnything
       .optional()
-      .describe("RE2 regex that the whole value must match (it is anchored at both ends)."),
+      .describe(
+        "RE2 regex that the whole value must match (it is anchored at both ends). It matches bytes, so `.` is one byte of a UTF-8 character.",
+      ),
   },
   { named: "StringMatch" },
 );
@@ -39,6 +43,14 @@ export const singleStringMatch = stringMatch.check(
   across((match, report) => {
     if (kindsOf(match) !== 1) report("must have exactly one of exact, prefix, regex");
     if (match.regex === MATCH_ANY) report(`must be an RE2 regex, such as \`.*\``, "regex");
+  }),
+);
+const asciiMatch = singleStringMatch.check(
+  across((match, report) => {
+    for (const kind of ["exact", "prefix"] as const) {
+      const reason = asciiReason(match[kind] ?? "");
+      if (reason !== undefined) report(reason, kind);
+    }
   }),
 );
 /** `{}` only requires the field to be present. */
@@ -58,7 +70,7 @@ export const gateways = list(
 
 export const httpMatch = fields({
   name: z.string().optional().describe("Shown in logs next to the route's name."),
-  uri: singleStringMatch
+  uri: asciiMatch
     .optional()
     .describe("Path of the request, without its query. Case-sensitive unless ignoreUriCase."),
   ignoreUriCase: z
@@ -67,13 +79,11 @@ export const httpMatch = fields({
     .describe("Makes `exact` and `prefix` matches of `uri` case-insensitive. Default false."),
   scheme: singleStringMatch.optional().describe("`http` or `https`."),
   method: singleStringMatch.optional().describe("Request method, in upper case."),
-  authority: singleStringMatch
-    .optional()
-    .describe("Host header (or :authority) as the client sent it."),
+  authority: asciiMatch.optional().describe("Host header (or :authority) as the client sent it."),
   headers: headerMatches
     .optional()
     .describe(
-      "Matches by case-insensitive header name. `{}` only requires the header to be present. `@request.auth.claims.NAME` matches a claim of the end user's JWT, and `[A][B]` selects claim B inside A. Claims require a RequestAuthentication for the calling workload.",
+      "Matches by case-insensitive header name. A repeated header matches if one of its lines does. `{}` only requires the header to be present. `@request.auth.claims.NAME` matches a claim of the end user's JWT, and `[A][B]` selects claim B inside A. Claims require a RequestAuthentication for the calling workload.",
     ),
   withoutHeaders: headerMatches
     .optional()

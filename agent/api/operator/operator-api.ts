@@ -272,6 +272,8 @@ export interface MeshStatus {
   readonly epoch: number;
   readonly version: number;
   readonly hosts: readonly HostStatus[];
+  /** Why the responding server rejects all changes. Absent: it accepts them. */
+  readonly storeFailure?: { readonly message: string; readonly hint: string };
   /**
    * Warnings about group tokens, host selectors and paused removals that need an operator's
    * attention. Absent: none.
@@ -313,6 +315,10 @@ export interface HostStatus {
   readonly ackedVersion: number | undefined;
   /** Why the agent rejected the latest version it was sent. */
   readonly nack?: { readonly version: number; readonly reasons: readonly string[] };
+  /** Versions from this number on are enforced, but may be missing on the host's disk. */
+  readonly unstoredFrom?: number | undefined;
+  /** Why the agent cannot write its state. Absent: no write is failing. */
+  readonly storageProblem?: string | undefined;
   readonly certificateExpiresAtMs: number | undefined;
   /**
    * Resources that the host runs in a stricter, fail-closed form, because its agent cannot enforce

@@ -94,7 +94,9 @@ export interface AgentWarning {
     | "host_is_clone"
     | "jwks_fetch_failed"
     | "metric_series_overflow"
-    | "metrics_certificate_failed";
+    | "metrics_certificate_failed"
+    | "snapshot_lost"
+    | "state_write_failed";
   readonly message: string;
   /** The action that the operator should take. */
   readonly hint: string;
@@ -151,3 +153,9 @@ export const ADMIN_PATHS = {
   /** Available only if the agent was started with --test-faults. */
   fault: "/fault",
 } as const;
+
+/**
+ * The default time that a gateway keeps accepting after its readiness has failed. HAProxy's default
+ * health check needs three failures, 2 s apart.
+ */
+export const GATEWAY_SHUTDOWN_DELAY_MS = 7_000;

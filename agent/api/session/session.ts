@@ -196,7 +196,23 @@ export interface Manifest {
   /** Hashes of all units, in the order they are to be read. */
   readonly units: readonly string[];
   readonly issuedAtMs: number;
+  /** Proves to a server that this version existed, so that it notices a restored store. */
+  readonly receipt?: string | undefined;
 }
+
+/** The part of an agent's state that would survive a restart (ADR 95). */
+export interface StorageReport {
+  /**
+   * Versions from this number on may be missing on the disk. It is 0 while a failed write is being
+   * retried. Absent: the running version is stored.
+   */
+  readonly unstoredFrom?: number | undefined;
+  /** Why a state file cannot be written. Absent: no write is failing. */
+  readonly problem?: string | undefined;
+  /** Expiry of the host's own certificate on the disk, in Unix milliseconds. */
+  readonly certificateNotAfterMs?: number | undefined;
+}
+export const STORAGE_PROBLEM_CHARS_MAX = 400;
 
 export type AgentMessage =
   | {
@@ -216,12 +232,23 @@ export type AgentMessage =
       /** The version that the agent already has, so that a resume sends only missing units. */
       readonly epoch: number;
       readonly version: number;
+      /** That version's receipt. Absent: the agent has no version. */
+      readonly receipt?: string | undefined;
       /** That version's units, as chunk names (agent/pki/version-digest.ts). */
       readonly chunks: readonly string[];
       /** The gossip member list that the agent already has. Absent: none. */
       readonly members?: PoolTags | undefined;
+      readonly storage?: StorageReport | undefined;
     }
-  | { readonly type: "ack"; readonly epoch: number; readonly version: number }
+  /** The version is enforced. The agent does not wait for the disk. */
+  | {
+      readonly type: "ack";
+      readonly epoch: number;
+      readonly version: number;
+      readonly storage?: StorageReport | undefined;
+    }
+  /** Sent when the report differs from the last one. */
+  | { readonly type: "storage"; readonly storage: StorageReport }
   | {
       readonly type: "nack";
       readonly epoch: number;

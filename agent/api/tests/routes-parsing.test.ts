@@ -121,3 +121,46 @@ test("a plaintext server of an Istio Gateway rejects settings that terminate TLS
     `${path} must not be set for TCP: write protocol TLS`,
   ]);
 });
+
+test("a path or host outside ASCII is rejected, because no request could match it", () => {
+  const problems = [
+    ...problemsIn("HTTPRoute", "{ rules: [{ matches: [{ path: { value: /café } }] }] }"),
+    ...problemsIn(
+      "VirtualService",
+      "{ hosts: [a], http: [{ match: [{ uri: { prefix: /café } }], directResponse: { status: 200 } }] }",
+      "networking.istio.io/v1",
+    ),
+    ...problemsIn(
+      "AuthorizationPolicy",
+      "{ action: DENY, rules: [{ to: [{ operation: { hosts: [café.example], paths: [/café] } }] }] }",
+      "security.istio.io/v1",
+    ),
+  ];
+  expect(problems.map((problem) => problem.split(" must be ASCII")[0])).toEqual([
+    "spec.rules[0].matches[0].path.value",
+    "spec.http[0].match[0].uri.prefix",
+    "spec.rules[0].to[0].operation.hosts[0]",
+    "spec.rules[0].to[0].operation.paths[0]",
+  ]);
+});
+
+test("every regex field counts towards the size of a resource's regexes", () => {
+  const many = (text: string): string => Array(33).fill(text.replace("RE", "'a{1000}'")).join(", ");
+  const istio = (route: string) =>
+    problemsIn(
+      "VirtualService",
+      `{ hosts: [a], http: [${many(route)}] }`,
+      "networking.istio.io/v1",
+    );
+  const api = (kind: string, match: string) =>
+    problemsIn(kind, `{ rules: [{ matches: [${many(match)}] }] }`);
+  for (const problems of [
+    istio("{ match: [{ headers: { a: { regex: RE } } }] }"),
+    istio("{ corsPolicy: { allowOrigins: [{ regex: RE }] } }"),
+    istio("{ rewrite: { uriRegexRewrite: { match: RE } } }"),
+    api("HTTPRoute", "{ path: { type: RegularExpression, value: RE } }"),
+    api("GRPCRoute", "{ method: { type: RegularExpression, service: RE } }"),
+    api("GRPCRoute", "{ method: { type: RegularExpression, method: RE } }"),
+  ])
+    expect(problems).toEqual([expect.stringContaining("more than 32768 instructions in total")]);
+});

@@ -1,8 +1,10 @@
 // Tests storing snapshots and their sources on disk, including damaged files.
+
 import { afterAll, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import type { LogFields } from "../../base/log.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { writeDurably } from "../../io/atomic-file.ts";
@@ -35,8 +37,11 @@ let logged: (LogFields | undefined)[];
 let store: DiskSnapshotStore;
 const open = (build = "1.0.0+a") =>
   new DiskSnapshotStore(
-    { stateDir, build },
-    { log: { ...SILENT_LOG, error: (_message, fields) => logged.push(fields) } },
+    { build },
+    {
+      files: stateFilesIn(stateDir),
+      log: { ...SILENT_LOG, error: (_message, fields) => logged.push(fields) },
+    },
   );
 beforeEach(() => {
   stateDir = mkdtempSync(join(root, "state-"));
@@ -66,8 +71,8 @@ test("an agent of another build loads the sources but not the compiled snapshot"
 test("an agent upgrade keeps the workloads' ports, which the kernel rules still use", async () => {
   expect(await store.loadPorts()).toEqual([]);
   const workloads = [
-    { namespace: "default", name: "b", outboundPort: 15102 },
-    { namespace: "default", name: "a", outboundPort: 15101 },
+    { namespace: "default", name: "b", outboundPort: 15102, ports: [] },
+    { namespace: "default", name: "a", outboundPort: 15101, ports: [] },
   ];
   const snapshot = { ...compiled.snapshot, workloads } as unknown as typeof compiled.snapshot;
   await store.save(sources, { ...compiled, snapshot });

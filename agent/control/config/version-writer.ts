@@ -1,10 +1,12 @@
 // Writes versions to disk, one at a time. Queued versions are coalesced, so a burst costs two
 // writes. A change to a few parts is appended as a delta. The full files are rewritten when deltas
 // pile up, and before the agent exits.
+
 import type { ConfigUnit } from "../../api/session/session.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
+import { guardedPortsOf } from "./guarded-ports.ts";
 import { hashOfManifest, type SnapshotStore, type StoredChange } from "./snapshot-store.ts";
 import { cachedUnit, openSources, type SlotEntry, type UnitCache, unitsOf } from "./unit-cache.ts";
 import { type CompactManifest, changeBetween } from "./unit-list.ts";
@@ -30,8 +32,17 @@ interface OnDisk {
   readonly chars: number;
 }
 
+export interface VersionWriterDeps {
+  readonly store: SnapshotStore;
+  readonly log: Log;
+  /** Called after each attempt to write a version. */
+  onWritten?(): void;
+}
+
 export class VersionWriter {
-  readonly #deps: { readonly store: SnapshotStore; readonly log: Log };
+  readonly #deps: VersionWriterDeps;
+  /** The lowest version number for which no attempt has ended yet. */
+  #unwrittenFrom: number | undefined;
   /** Undefined if unknown, or after a failed write. */
   #onDisk: OnDisk | undefined;
   #writing: Promise<void> | undefined;
@@ -39,8 +50,13 @@ export class VersionWriter {
   /** Callers of written(). */
   readonly #waiting: (() => void)[] = [];
 
-  constructor(deps: { readonly store: SnapshotStore; readonly log: Log }) {
+  constructor(deps: VersionWriterDeps) {
     this.#deps = deps;
+  }
+
+  /** See StorageReport.unstoredFrom. */
+  get unstoredFrom(): number | undefined {
+    return this.#deps.store.hasFailed === true ? 0 : this.#unwrittenFrom;
   }
 
   /** Records that the full files contain this version. */
@@ -50,6 +66,7 @@ export class VersionWriter {
 
   write(version: RunningVersion, isWhole = false): void {
     this.#next = { version, isWhole };
+    this.#unwrittenFrom = Math.min(this.#unwrittenFrom ?? Infinity, version.snapshot.version);
     this.#writing ??= this.#writeAll();
   }
 
@@ -77,8 +94,10 @@ export class VersionWriter {
       this.#next = this.#onDisk = undefined;
       const waiting = this.#waiting.splice(0);
       try {
-        const appended = before && (await this.#append(version, before));
+        // The store retries only full saves.
+        const appended = before && (await this.#append(version, before).catch(() => undefined));
         this.#onDisk = appended ?? (await this.#save(version));
+        this.#unwrittenFrom = this.#lowestAfter(version);
       } catch (cause) {
         const reason = messageOf(cause);
         this.#deps.log.error(
@@ -86,10 +105,16 @@ export class VersionWriter {
           { reason },
         );
       }
+      this.#deps.onWritten?.();
       for (const done of waiting) done();
     }
     this.#writing = undefined;
     for (const done of this.#waiting.splice(0)) done();
+  }
+
+  /** The lowest number among the versions that the queued one stands for. */
+  #lowestAfter({ snapshot }: RunningVersion): number | undefined {
+    return this.#next && Math.min(snapshot.version + 1, this.#next.version.snapshot.version);
   }
 
   /** Resolves to undefined if the version must be saved in full. */
@@ -100,6 +125,8 @@ export class VersionWriter {
     const isSmall = dictionary !== undefined && dictionary === old.cache.parts?.table.dictionary;
     // After a crash, the workloads' ports are read from the full files.
     if (!isSmall || portsOf(old.snapshot) !== portsOf(now.snapshot)) return undefined;
+    if (guardedPortsOf(old.snapshot).join() !== guardedPortsOf(now.snapshot).join())
+      return undefined;
     const isFull = before.appended >= APPENDED_MAX || before.chars > APPENDED_CHARS_MAX;
     if (isFull || store.append === undefined) return undefined;
     const { units, ...manifest } = now.manifest.parsed;

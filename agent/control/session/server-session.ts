@@ -22,6 +22,7 @@ import {
   originalInCloneReason,
   SESSION_PROTOCOL,
   type ServerMessage,
+  type StorageReport,
 } from "../../api/session/session.ts";
 import type { TapResult } from "../../api/session/taps.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
@@ -44,8 +45,11 @@ export interface Connection {
   close(): void;
 }
 export interface ConnectionEvents {
-  /** The server's certificate and SPIFFE ID have been verified. */
-  onOpen(): void;
+  /**
+   * The server's certificate and SPIFFE ID have been verified. `notAfterMs` is the wall time at
+   * which the first of the connection's two certificates ends.
+   */
+  onOpen(notAfterMs: number): void;
   onText(text: string): void;
   onPong(): void;
   /**
@@ -82,6 +86,8 @@ export interface SessionDeps {
   ownReport?: (() => Promise<HostReport>) | undefined;
   /** If undefined, this agent accepts no upgrade orders. */
   upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
+  /** If undefined, this agent reports nothing about its disk. */
+  readonly storage?: { readonly report: StorageReport } | undefined;
   /** Stores gateway secrets. */
   readonly credentials?: Pick<GatewaySecrets, "receive" | "discardPartial"> | undefined;
   /** If undefined, this agent uses only its configured servers. */
@@ -100,6 +106,8 @@ export const PING_INTERVAL_MS = 1_000;
  * detection takes at most 3 s.
  */
 export const SILENCE_MAX_MS = 2_000;
+/** Keeps acks and storage reports together below the server's limit of 100 messages a second. */
+const STORAGE_REPORT_DELAY_MS = 25;
 const NACK_REASONS_MAX = 32;
 const NACK_REASON_CHARS_MAX = 1_024;
 
@@ -123,7 +131,12 @@ export interface SessionStatus {
 interface Attempt {
   connection: Connection | undefined;
   receivedAtMs: number;
+  /** When to reconnect, because a certificate of this connection ends (monotonic clock). */
+  replaceAtMs: number;
   readonly queue: Serial;
+  /** The last StorageReport sent, as JSON. */
+  storageText?: string;
+  storageTimer?: Timer | undefined;
 }
 
 export class ServerSession {
@@ -181,6 +194,25 @@ export class ServerSession {
     return true;
   }
 
+  /** Sends the storage report soon if it has changed, unless an ack carries it first. */
+  reportStorage(): void {
+    const attempt = this.#attempt;
+    if (attempt === undefined || this.#status.state !== "open") return;
+    if (JSON.stringify(this.#deps.storage?.report) === attempt.storageText) return;
+    attempt.storageTimer ??= this.#deps.timers.after(STORAGE_REPORT_DELAY_MS, () => {
+      const storage = this.#takeStorageReport(attempt);
+      if (storage !== undefined) this.#send(attempt, { type: "storage", storage });
+    });
+  }
+
+  #takeStorageReport(attempt: Attempt): StorageReport | undefined {
+    attempt.storageTimer?.cancel();
+    attempt.storageTimer = undefined;
+    const report = this.#deps.storage?.report;
+    attempt.storageText = JSON.stringify(report);
+    return report;
+  }
+
   #connect(): void {
     const { servers, connectTimeoutMs } = this.#choice;
     const [server] = servers;
@@ -189,6 +221,7 @@ export class ServerSession {
     const attempt: Attempt = {
       connection: undefined,
       receivedAtMs: nowMs,
+      replaceAtMs: Number.POSITIVE_INFINITY,
       queue: new Serial(),
     };
     this.#attempt = attempt;
@@ -198,7 +231,13 @@ export class ServerSession {
       this.#fail(attempt, `no answer within ${connectTimeoutMs} ms`),
     );
     attempt.connection = this.#deps.transport.connect(server, {
-      onOpen: () => this.#sendHello(attempt),
+      onOpen: (notAfterMs) => {
+        const { clock, random } = this.#deps;
+        // At random, because all agents see the same certificate of the server.
+        const share = 0.75 + 0.2 * random.unit();
+        attempt.replaceAtMs = clock.nowMs() + (notAfterMs - clock.wallMs()) * share;
+        this.#sendHello(attempt);
+      },
       onText: (text) => this.#onText(attempt, text),
       onPong: () => {
         attempt.receivedAtMs = this.#deps.clock.nowMs();
@@ -226,8 +265,10 @@ export class ServerSession {
       capabilities,
       features: [SESSION_PROTOCOL],
       ...applier.position,
+      receipt: applier.receipt,
       chunks: this.#deltas.startSession(applier.unitHashes),
       members: pool?.tags,
+      storage: this.#takeStorageReport(attempt),
     });
     this.#keepAlive(attempt);
   }
@@ -240,6 +281,10 @@ export class ServerSession {
     const dueMs = this.#deps.clock.nowMs() + afterMs;
     const ping = (): void => {
       if (this.#attempt !== attempt) return;
+      if (this.#deps.clock.nowMs() >= attempt.replaceAtMs) {
+        this.reconnect();
+        return;
+      }
       // Time in which this thread was blocked (by a compile, for example) does not count against
       // the server.
       const lateMs = Math.max(0, this.#deps.clock.nowMs() - dueMs);
@@ -397,7 +442,8 @@ export class ServerSession {
     if (accepted.ok) {
       this.#choice.succeeded();
       this.#status = { ...this.#status, lastNack: undefined };
-      this.#send(attempt, { type: "ack", epoch, version });
+      const storage = this.#takeStorageReport(attempt);
+      this.#send(attempt, { type: "ack", epoch, version, storage });
       return;
     }
     if (isAbandoned(accepted.error)) return;

@@ -1,9 +1,11 @@
 // Assembles the server's HTTP API. It has no sockets, files or clock of its own; registry.ts passes
 // in each request with its peer.
+
 import { Hono } from "hono";
 import { matchedRoutes } from "hono/route";
 import { stackOf } from "../../../agent/base/errors.ts";
 import type { Log } from "../../../agent/base/log.ts";
+import { storageFaultOf } from "../../../agent/io/state-files.ts";
 import { StoreUnavailable } from "../../store/store.ts";
 import { refuse, tooSoon } from "../errors.ts";
 import type { Bindings } from "../peer.ts";
@@ -16,8 +18,6 @@ import { type OperatorRoutesDeps, operatorRoutes } from "./operators.ts";
 export type AppDeps = AgentRoutesDeps &
   OperatorRoutesDeps & {
     readonly log: Log;
-    /** Whether this server can reach its store. */
-    isReady(): boolean;
     /** Called after each response. `route` is the declared `METHOD /path`, or `none`. */
     onResponse?(route: string, status: number): void;
   };
@@ -33,8 +33,17 @@ export function createApp(deps: AppDeps) {
   const app = new Hono<{ Bindings: Bindings }>();
   app.onError((cause, c) => {
     if (cause instanceof StoreUnavailable) {
-      deps.log.warn("request failed: the store is unavailable", { path: c.req.path });
+      deps.log.warn("request failed: the store is unavailable", {
+        path: c.req.path,
+        reason: cause.message,
+      });
       return refuse(c, 503, "store_unavailable", cause.message, { hint: cause.hint });
+    }
+    const fault = storageFaultOf(cause);
+    if (fault !== undefined) {
+      const message = `the config server cannot write its state directory: ${fault}`;
+      deps.log.warn(message, { path: c.req.path });
+      return refuse(c, 503, "store_unavailable", message, { hint: "repair that, and try again" });
     }
     deps.log.error("internal error while handling a request", {
       path: c.req.path,
@@ -67,11 +76,12 @@ export function createApp(deps: AppDeps) {
   app.notFound((c) => refuse(c, 404, "no_such_route", `there is no ${c.req.method} ${c.req.path}`));
   return app
     .get("/healthz", (c) => c.text("ok\n"))
-    .on(["GET", "POST"], READY_PATH, (c) =>
-      deps.isReady()
-        ? c.json({ isReady: true })
-        : refuse(c, 503, "store_unavailable", "this server cannot reach Consul"),
-    )
+    .on(["GET", "POST"], READY_PATH, (c) => {
+      // The details are in `meshctl status`, because this route has no authentication.
+      const isReady = deps.storeFailure() === undefined;
+      const message = "this server cannot store changes: `meshctl status` shows the reason";
+      return isReady ? c.json({ isReady }) : refuse(c, 503, "store_unavailable", message);
+    })
     .route("/", agentRoutes(deps))
     .route("/", hostAdoptionRoutes(deps))
     .route("/", issuerKeyRoutes(deps))

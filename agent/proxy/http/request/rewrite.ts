@@ -1,6 +1,6 @@
 // Applies a VirtualService `rewrite` as Istio does: `uri` replaces the matched prefix, or the whole
 // path for other kinds of match.
-import { bytesOf } from "../../../base/bytes.ts";
+import { bytesOf, percentEncoded } from "../../../base/bytes.ts";
 import { rewritePath } from "../../../policy/lookup/rewrite-path.ts";
 import type { HttpMatch, Rewrite } from "../../../policy/routing.ts";
 import type { RequestRewrite } from "../../../protocol/http1/edit.ts";
@@ -9,41 +9,38 @@ import type { ForwardPlan } from "./traffic-plan.ts";
 
 /**
  * `plan.matches` are the route's matches. The one that matched the request determines which part is
- * replaced.
+ * replaced. Returns undefined if the path is too long for the route's regex.
  */
 export function rewriteOf(
   rewrite: NonNullable<ForwardPlan["rewrite"]>,
   plan: { readonly matches: readonly HttpMatch[] },
   head: RequestHead,
-): RequestRewrite {
+): RequestRewrite | undefined {
+  const authority = rewrite.authority === undefined ? undefined : bytesOf(rewrite.authority);
+  if ((rewrite.target ?? rewrite.uri ?? rewrite.uriRegex) === undefined)
+    return { target: undefined, authority };
   const target = rewrite.target ?? targetOf(rewrite, plan.matches, head);
-  return {
-    target: target === undefined ? undefined : bytesOf(target),
-    authority: rewrite.authority === undefined ? undefined : bytesOf(rewrite.authority),
-  };
+  return target === undefined ? undefined : { target: bytesOf(target), authority };
 }
 
 function targetOf(
-  rewrite: Rewrite,
+  { uri, uriRegex }: Rewrite,
   matches: readonly HttpMatch[],
   head: RequestHead,
 ): string | undefined {
-  const { uri, uriRegex } = rewrite;
-  if (uri === undefined && uriRegex === undefined) return undefined;
   const query = head.queryEnd > head.queryStart ? `?${head.query}` : "";
   const path =
     uriRegex === undefined
       ? replacePath(uri ?? "/", matches, head.path)
-      : rooted(rewritePath(uriRegex, head.path));
-  return asTarget(`${path}${query}`);
+      : rewritePath(uriRegex, head.path);
+  return path === undefined ? undefined : asTarget(`${rooted(path)}${query}`);
 }
 
 /**
  * Percent-encodes spaces, line ends, `#` and non-ASCII, so that a resource cannot inject them into
  * a request line.
  */
-export const asTarget = (text: string): string =>
-  text.toWellFormed().replace(/[^\x21-\x7e]|#/gu, encodeURIComponent);
+export const asTarget = (text: string): string => text.replace(/[^\x21-\x7e]|#/gu, percentEncoded);
 
 /**
  * Replaces the matched prefix of the path with `uri`, or the whole path if the match was not a
