@@ -2,6 +2,10 @@
 // ip(7)). A transparent one receives the redirect's TPROXY traffic and needs CAP_NET_ADMIN;
 // otherwise it is a gateway's port. Every thread has one on the same port. The kernel hashes by
 // source and destination, so a flow stays on one thread.
+//
+// In an upgrade two processes have the same socket, and each would give a flow its own source port.
+// Only the holder of the socket's record lock (lockf(3)) therefore reads. The lock belongs to a
+// process, and ends when that stops reading or dies.
 import type { DirectDatagram, ReplySender } from "../../base/net/datagrams.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -40,6 +44,10 @@ const TYPE_AT = CONTROL_AT + 12;
 const ORIGINAL_AT = CONTROL_AT + 16;
 /** Maximum reads per socket and loop iteration. */
 const READS_MAX = 64;
+const F_ULOCK = 0;
+const F_TLOCK = 2;
+/** Retry interval while another process reads a socket that has traffic. */
+const LOCK_RETRY_MS = 2;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
 export interface UdpAcceptor {
@@ -53,6 +61,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   readonly #acceptor: UdpAcceptor;
   readonly #halves: Uint16Array;
   #state: "reads" | "rests" | "closed" = "reads";
+  #lock: "none" | "awaited" | "held" = "none";
   readonly start = RECEIVE_AT;
   end = RECEIVE_AT;
 
@@ -110,6 +119,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   }
 
   onReady(): void {
+    if (this.#state !== "reads" || (this.#lock !== "held" && !this.#tryLock())) return;
     for (let reads = 0; reads < READS_MAX; reads++) {
       if (this.#state !== "reads") return;
       const count = this.#receive();
@@ -123,6 +133,20 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
       if (isPoisoned) this.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
     }
     this.#loop.again(this);
+  }
+
+  /** Any error but a conflict counts as success, because datagrams must flow without locks too. */
+  #tryLock(): boolean {
+    if (this.#lock === "awaited") return false;
+    const loop = this.#loop;
+    const isTaken = loop.libc.lockf(this.fd, F_TLOCK, 0) !== 0 && loop.errno() === EAGAIN;
+    this.#lock = isTaken ? "awaited" : "held";
+    if (isTaken)
+      loop.wheel.after(LOCK_RETRY_MS, () => {
+        this.#lock = "none";
+        this.onReady();
+      });
+    return !isTaken;
   }
 
   #receive(): number {
@@ -161,6 +185,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
     if (this.#state !== "reads") return;
     this.#state = "rests";
     this.#loop.unwatch(this.fd);
+    this.#loop.libc.lockf(this.fd, F_ULOCK, 0);
   }
 
   /**

@@ -155,6 +155,12 @@ export class InboundSession extends ErrorBoundary {
     this.#sendMessage(RENEW);
   }
 
+  /** Sends the peer to the successor. A session without flows yet would only add a port change. */
+  handOver(): void {
+    if (this.#socket === undefined) this.end();
+    else this.renew();
+  }
+
   /** Applies a new snapshot. `inbound` is undefined if the port is no longer declared. */
   refresh(inbound: Inbound | undefined): void {
     if (inbound === undefined) {

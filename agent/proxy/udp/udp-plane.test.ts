@@ -299,6 +299,24 @@ describe("a process that hands over to its successor", () => {
     expect(mesh.client.slots.read(10)).toBe(0);
   });
 
+  test("on the destination host serves no new session, so that a flow changes its port once", () => {
+    const mesh = new UdpMesh();
+    mesh.send("first");
+    mesh.settle();
+    mesh.called.handOver();
+    // The client's next dial still reaches the old process.
+    while (mesh.sessions < 2) {
+      mesh.send("meanwhile");
+      mesh.settle(5);
+    }
+    mesh.called = mesh.planeOf(mesh.server, new MemoryDatagrams(mesh.cable, "10.0.0.2"));
+    for (let ms = 0; ms < UDP_BOUNDS.lingerMs * 3; ms += 20) {
+      mesh.send("later");
+      mesh.settle(20);
+    }
+    expect(mesh.callers.size).toBe(2);
+  });
+
   test("on the destination host loses no datagram, because callers use it until they have keys with the successor", () => {
     const mesh = new UdpMesh();
     mesh.send("0");

@@ -55,6 +55,7 @@ export class UdpPlane {
   readonly #flows = new Map<number, FlowTable<string, OutboundFlow>>();
   readonly #plaintextFlows: PlaintextFlows;
   readonly #gateways: GatewayFlows;
+  #isHandedOver = false;
 
   constructor(config: UdpPlaneConfig, proxy: ProxyContext, datagrams: DatagramNetwork) {
     const bounds = config.bounds ?? UDP_BOUNDS;
@@ -238,6 +239,7 @@ export class UdpPlane {
       onOver: (over) => this.#accepted.delete(peerAddress, over),
     });
     this.#accepted.add(peerAddress, session);
+    if (this.#isHandedOver) session.handOver(); // its handshake began before the hand-over
   }
 
   /** Number of sessions accepted from peers. */
@@ -279,7 +281,8 @@ export class UdpPlane {
   handOver(): void {
     const { context } = this.#proxy;
     this.#sessions.retireAll();
-    for (const session of this.#accepted.all()) session.renew();
+    this.#isHandedOver = true;
+    for (const session of [...this.#accepted.all()]) session.handOver();
     const end = context.deadline(() => this.close());
     end.set(context.nowMs() + this.#udp.bounds.lingerMs * HAND_OVER_LINGERS);
   }

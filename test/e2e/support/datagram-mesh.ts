@@ -80,10 +80,15 @@ export class DatagramMesh {
   textsSeenByApp(): Promise<string[]> {
     return this.app.run((kit) => kit.texts);
   }
+  /** How often a datagram came from another address or port than the one before. */
+  sourceChanges(): Promise<number> {
+    return this.app.run((kit) => kit.sources.length - 1);
+  }
   forgetSeen(): Promise<void> {
     return this.app.run((kit) => {
       kit.counts.clear();
       kit.texts.length = 0;
+      kit.sources.length = 0;
     });
   }
 

@@ -48,9 +48,10 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
 
     describe("an upgrade in place", () => {
       for (const host of ["a", "b"] as const)
-        test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket`, async () => {
+        test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket, and changes its source port once`, async () => {
           const socket = `upgraded ${host}`;
           expect(await on.sendToLogs(on.client, { socket })).toEqual([64]);
+          await on.forgetSeen();
           const sizes = Array.from({ length: 600 }, (_, i) => i + 1);
           const pending = on.sendToLogs(on.client, { socket, sizes, gapMs: 10, withinMs: 45_000 });
           const { code, stderr } = await on.mesh.upgrade(host);
@@ -58,14 +59,16 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           pids.push((await on.mesh.untilServing(host)).pid);
           const replies = await pending;
           expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
+          expect(await on.sourceChanges()).toBeLessThanOrEqual(1);
         });
     });
 
-    test("an upgrade of a gateway's agent loses no client datagram", async () => {
+    test("an upgrade of a gateway's agent loses no client datagram, and changes the source port once", async () => {
       await on.mesh.meshctl("grant", "add", "a", "default/edge");
       await on.mesh.apply(GATEWAY);
       const at = { host: ADDRESS.a, port: 5353, socket: "through the gateway" };
       await on.untilEchoed(on.outside, at);
+      await on.forgetSeen();
       const sizes = Array.from({ length: 600 }, (_, i) => i + 1);
       const pending = on.sendToLogs(on.outside, { ...at, sizes, gapMs: 10, withinMs: 45_000 });
       const { code, stderr } = await on.mesh.upgrade("a");
@@ -73,6 +76,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       pids.push((await on.mesh.untilServing("a")).pid);
       const replies = await pending;
       expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
+      expect(await on.sourceChanges()).toBeLessThanOrEqual(1);
     });
 
     describe("deleting a Workload", () => {

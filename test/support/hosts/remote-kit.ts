@@ -145,6 +145,7 @@ async function echoDatagrams(port: number): Promise<void> {
   socket.on("message", (bytes, from) => {
     const source = `${from.address} ${from.port}`;
     kit.counts.set(source, (kit.counts.get(source) ?? 0) + 1);
+    if (kit.sources.at(-1) !== source) kit.sources.push(source);
     if (bytes.length < 200) kit.texts.push(bytes.toString());
     socket.send(bytes, from.port, from.address);
   });
@@ -270,6 +271,8 @@ const kit = {
   counts: new Map<string, number>(),
   names: new Map<string, NameRecords>(),
   texts: [] as string[],
+  /** The sources of echoed datagrams, without immediate repeats. */
+  sources: [] as string[],
   sleep: (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms)),
 };
 export type Kit = typeof kit;
