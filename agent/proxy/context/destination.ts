@@ -106,6 +106,23 @@ function isOutOfScope(client: ClientView, { address, port }: OriginalDestination
   });
 }
 
+/**
+ * True if REGISTRY_ONLY now rejects the destination of an open connection, because it is external
+ * or a Sidecar hides it. A service or endpoint that was merely removed does not count, so that its
+ * connections can finish. `named` is the service of the connection's SNI or Host.
+ */
+export function isNowBlocked(
+  client: ClientView,
+  original: OriginalDestination,
+  named: ServiceAt | undefined,
+  wasExternal: boolean,
+): boolean {
+  if (client.outboundPolicy !== "registry_only") return false;
+  if (resolveDestination(client.mesh, original, client).is !== "unknown") return false;
+  if (resolveDestination(client.mesh, original).is !== "unknown") return true;
+  return named === undefined ? wasExternal : client.isHidden(named);
+}
+
 /** Finds a local endpoint at an address of this host that no snapshot lists. */
 export function ownEndpointAt(view: MeshView, at: OriginalDestination): number | undefined {
   if (isVirtual(at.address) || view.ownPortAt(at) === undefined) return undefined;

@@ -207,6 +207,9 @@ export class GatewayHandler implements RequestHandler {
   }
 
   get isObsolete(): boolean {
+    return this.isUnusable;
+  }
+  get isUnusable(): boolean {
     return this.#listener === undefined;
   }
 

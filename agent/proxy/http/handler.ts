@@ -48,10 +48,15 @@ export interface RequestHandler {
   /** Switches to the current snapshot, so that idle connections do not keep the old one alive. */
   refresh(): void;
   /**
-   * True if its connections should close gracefully, so that clients reconnect under the current
-   * configuration.
+   * True if a new connection would be served differently (ADR 100). Its connections then close
+   * after their next response, or send GOAWAY.
    */
   readonly isObsolete?: boolean;
+  /**
+   * True if it is obsolete and rejects every request. Its idle connections then close at once,
+   * although a request may be in transit.
+   */
+  readonly isUnusable?: boolean;
   /**
    * The metric series for this source and destination. Undefined: the request is neither counted
    * nor logged.

@@ -350,7 +350,8 @@ export class HttpConnection
     }
     this.#state = "head";
     this.#giveExchangeBack();
-    if (this.context.endsIdle) this.drain(false);
+    // A response that began before a change has not announced the close.
+    if (this.context.endsIdle || this.#handler.isUnusable === true) this.drain(false);
     if (this.#state === "head" && !this.#isTaking) this.#continue();
   }
 
@@ -527,7 +528,7 @@ export class HttpConnection
   onSnapshotChanged(): void {
     this.#handler.refresh();
     if (this.#buffered instanceof PausedRequest) this.#buffered.onSnapshotChanged();
-    else if (this.#handler.isObsolete === true) this.drain(true);
+    else if (this.#handler.isUnusable === true) this.drain(true);
   }
 
   breakOff(): void {

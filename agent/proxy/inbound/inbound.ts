@@ -197,6 +197,17 @@ class InboundHandler implements RequestHandler {
     return this.#inbound.at.port.takesGrpcWeb === true;
   }
 
+  /** True if the port is gone, or its new connections are not parsed as HTTP. */
+  get isObsolete(): boolean {
+    const { protocol } = this.#inbound.at.port;
+    return this.#filters === undefined || (protocol !== "http" && protocol !== "auto");
+  }
+
+  /** A client's agent is left to close its streams, because it resends their requests elsewhere. */
+  get isUnusable(): boolean {
+    return this.#filters === undefined && this.#inbound.isSanitizedByPeer !== true;
+  }
+
   reauthorize(request: RequestView): boolean {
     this.refresh();
     return this.#filters !== undefined && this.#filters.reauthorize(request);

@@ -43,16 +43,19 @@ describe("a connection ends if its port's TLS requirements change", () => {
         caller.attach(mesh.server.arrive(caller, { address: "198.51.100.7", to }));
         if (before !== undefined) caller.send(Uint8Array.from(helloFor("shop.example.com")));
         settle(mesh);
-        const getsResponse = (): boolean => {
+        // The change comes in the middle of a head, because it would close an idle connection.
+        const getsResponse = (change: () => void): boolean => {
+          caller.send("GET / HTTP/1.1\r\n");
+          settle(mesh);
+          change();
+          settle(mesh);
           caller.take();
-          caller.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+          caller.send("host: a\r\n\r\n");
           settle(mesh);
           return caller.take() === ok();
         };
-        expect(getsResponse()).toBe(true);
-        use(after);
-        settle(mesh);
-        expect(getsResponse()).toBe(isServed);
+        expect(getsResponse(() => {})).toBe(true);
+        expect(getsResponse(() => use(after))).toBe(isServed);
         const expected = isServed || protocol === "tcp" ? [] : [{ by: "tls_changed" }];
         expect(mesh.server.refusals).toMatchObject(expected);
       });

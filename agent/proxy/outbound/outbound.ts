@@ -3,12 +3,14 @@
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import type { Protocol } from "../../policy/local-workload.ts";
+import { isVirtual } from "../../policy/match/address-block.ts";
+import type { RequestView } from "../../policy/request-view.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
 import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { detectProtocol, type TakeOver } from "../connection/detection.ts";
 import {
-  entersDirectly,
+  isNowBlocked,
   type ResolvedDestination,
   resolveDestination,
   serviceOf,
@@ -105,6 +107,12 @@ class OutboundHandler implements RequestHandler {
   #families: OutboundFamilies | undefined;
   #takesGrpcWeb: boolean | undefined;
 
+  /** The source identity and the kind of destination when its connections were accepted. */
+  readonly #identity: string;
+  readonly #wasUnknown: boolean;
+  isObsolete = false;
+  isUnusable = false;
+
   readonly #isHttp2: boolean;
   #http2: OutboundHandler | undefined;
 
@@ -120,6 +128,8 @@ class OutboundHandler implements RequestHandler {
     this.#original = original;
     this.#destination = resolveDestination(client.mesh, original, client);
     this.#routing = this.#newRouting();
+    this.#identity = client.identity;
+    this.#wasUnknown = this.#destination.is === "unknown";
   }
 
   #newRouting(): Routing {
@@ -154,17 +164,11 @@ class OutboundHandler implements RequestHandler {
     return this.#takesGrpcWeb;
   }
 
-  /**
-   * True if the local app that it targets is no longer ready. A health check must reconnect to
-   * reach it again.
-   */
-  get isObsolete(): boolean {
-    return this.#destination.is === "unknown" && entersDirectly(this.#client, this.#original);
-  }
-
-  /** The destination's agent does the authorization. */
-  reauthorize(): boolean {
-    return true;
+  /** The destination's agent does the authorization. Only the outbound policy applies here. */
+  reauthorize({ authority }: RequestView): boolean {
+    this.refresh();
+    const named = this.#client.mesh.tables.serviceByHost(authority, this.#original.port);
+    return !isNowBlocked(this.#client, this.#original, named, this.#wasUnknown);
   }
 
   tunnelFacts(): { readonly client: Pick<ClientView, "outboundPort" | "identity"> } {
@@ -180,6 +184,13 @@ class OutboundHandler implements RequestHandler {
     this.#routing = this.#newRouting();
     this.#families = undefined;
     this.#takesGrpcWeb = undefined;
+    const [destination, original] = [this.#destination, this.#original];
+    // A new connection would be rejected, or be served as an inbound one. See Routing.#byHost().
+    this.isUnusable =
+      destination.is === "unknown" &&
+      (isVirtual(original.address) || view.ownPortAt(original) !== undefined);
+    const isOpaque = portOf(view, destination)?.protocol === "tcp";
+    this.isObsolete = this.isUnusable || isOpaque || this.#client.identity !== this.#identity;
   }
 
   peersOf(downstream: Stream): Peers {

@@ -25,7 +25,12 @@ import type { OnFirstByte } from "../connection/server-first.ts";
 import type { PreambleBytes } from "../connection/upstream-preamble.ts";
 import { goesToOriginal } from "../context/cluster-view.ts";
 import { connectionRecord } from "../context/connection-record.ts";
-import { endpointParty, endpointPlan, type ResolvedDestination } from "../context/destination.ts";
+import {
+  endpointParty,
+  endpointPlan,
+  isNowBlocked,
+  type ResolvedDestination,
+} from "../context/destination.ts";
 import type { GatewayFacts } from "../context/gateway-listener.ts";
 import { type ClientView, clusterKeyOf } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
@@ -36,6 +41,8 @@ import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
 const ATTEMPTS_MAX = 3;
 /** Shortened connect timeout for a host that gossip reports as down. */
 const LOST_TIMEOUT_MS = 200;
+/** The route of a connection to a destination that the mesh does not know. */
+const PASSTHROUGH = "passthrough";
 
 interface TcpPlan {
   readonly cluster: UpstreamCluster;
@@ -48,7 +55,7 @@ interface ConnectionHints {
   readonly onFirstByte?: OnFirstByte | undefined;
   /** The SNI of its ClientHello. */
   readonly serverName?: string | undefined;
-  /** Called whenever policies change. If absent, the destination's agent does the authorization. */
+  /** Called whenever policies change. If absent, only the outbound policy applies. */
   readonly reauthorize?: (() => boolean) | undefined;
   readonly gateway?: GatewayFacts | undefined;
 }
@@ -174,7 +181,7 @@ function planFor(
   if (destination.is === "unknown") {
     if (client.outboundPolicy === "registry_only") return undefined;
     const cluster = proxy.passThrough(client, original);
-    return { cluster, pinned: cluster.target(0), route: "passthrough" };
+    return { cluster, pinned: cluster.target(0), route: PASSTHROUGH };
   }
   const route = routeOf(client, destination.port, original);
   if (route === "none") return undefined;
@@ -331,7 +338,15 @@ class OutboundTcp implements RelayHooks {
   }
 
   reauthorize(): boolean {
-    return this.#reauthorize?.() ?? true;
+    if (this.#reauthorize !== undefined) return this.#reauthorize();
+    const client = this.#proxy.view?.clientOf(this.#client);
+    if (client?.outboundPolicy !== "registry_only") return true;
+    const { serverName, port } = this.#original;
+    const named =
+      serverName === undefined
+        ? undefined
+        : client.mesh.tables.serviceByServerName(serverName, port);
+    return !isNowBlocked(client, this.#original, named, this.#tcpPlan.route === PASSTHROUGH);
   }
   get preamble(): PreambleBytes | undefined {
     const { peerAddress: address, peerPort: port } = this.#stream;

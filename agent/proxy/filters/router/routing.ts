@@ -1,8 +1,14 @@
 // The router of outbound and gateway requests: finds the route, injects faults, and picks the
 // destination. An outbound request is routed by the dialled service, by its Host, or as passthrough.
 import type { OriginalDestination, Stream } from "../../../base/net/net.ts";
+import { defaultHttpRoute } from "../../../policy/default-route.ts";
 import type { EgressListener } from "../../../policy/local-workload.ts";
-import { pickDestination, routeHttp, routesByClaims } from "../../../policy/lookup/match-route.ts";
+import {
+  pickDestination,
+  routeHttp,
+  routesByClaims,
+  routeTcp,
+} from "../../../policy/lookup/match-route.ts";
 import { isVirtual } from "../../../policy/match/address-block.ts";
 import type {
   Destination,
@@ -260,6 +266,7 @@ export class Routing extends RouteSteps {
     this.proxy.headView.setUser(undefined, undefined);
     const resolved = this.#destination;
     if (resolved.is === "service") {
+      if (resolved.port.protocol === "tcp") return this.#byTcpRoute(resolved.port);
       const { mesh } = this.client;
       const { port } = refineWildcard(mesh, resolved, "serviceByHost", head.authority);
       return this.#routeOf(port, pause);
@@ -268,6 +275,18 @@ export class Routing extends RouteSteps {
     return resolved.is === "listener"
       ? this.#routeOnListener(resolved.listener, head, pause)
       : this.#byHost(head, pause);
+  }
+
+  /**
+   * The port became opaque while the connection was open, for example because a Sidecar hides its
+   * service. The connection's last requests go where a new connection would.
+   */
+  #byTcpRoute(port: ServicePort): HttpRoute | LocalReply {
+    const { mesh, workload } = this.client;
+    const route = routeTcp(mesh.tables, workload, port, this.#original.address);
+    const destination = route && pickDestination(route.destinations, this.proxy.deps.random.unit());
+    const cluster = route ? destination?.cluster : mesh.tables.clusterFor(workload, port);
+    return cluster === undefined ? localReply(FAILURES.no_route) : defaultHttpRoute(cluster);
   }
 
   #routeOnListener(

@@ -215,8 +215,10 @@ describe("an app declared HTTP", () => {
   test("is not reached through a tunnel once its port belongs to another identity", () => {
     const { mesh, seen } = served(serverWith({}));
     const caller = callerBy("HBONE", mesh);
+    caller.send(GET.slice(0, 5)); // the change would close an idle tunnel
+    settle(mesh);
     mesh.swapServer(serverWith({}, { identity: "spiffe://mesh/ns/default/sa/other" }));
-    caller.send(GET);
+    caller.send(GET.slice(5));
     settle(mesh);
     expect(caller.text).toStartWith("HTTP/1.1 404");
     expect(seen()).toBe("");

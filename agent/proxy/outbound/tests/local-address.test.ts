@@ -95,12 +95,14 @@ test("a virtual address without a service is refused, because the kernel would d
   expect(mesh.server.count("ironmesh_connections_refused_total", { reason: "no_service" })).toBe(3);
 });
 
-test("an open connection whose service is removed gets 404, and is not forwarded to this host", () => {
+test("a request whose service is removed while it arrives gets 404, and is not forwarded to this host", () => {
   const mesh = guarded([]);
   const end = new TextEnd();
   end.attach(mesh.client.dialOut({ address: VIP, port: 80 }, end));
+  end.send(GET.slice(0, 5));
+  settle(mesh);
   mesh.swapClient({ services: [], clusters: [] });
-  end.send(GET);
+  end.send(GET.slice(5));
   settle(mesh);
   expect(end.take()).toStartWith("HTTP/1.1 404 ");
 });

@@ -66,13 +66,17 @@ test("a passthrough connection to a local port stops being forwarded once the po
   mesh.swapServer({ workloads: [], endpoints: [], services, clusters: [] });
   const end = new TextEnd();
   end.attach(mesh.server.dialOut({ address: "10.0.0.2", port: 8080 }, end, "none"));
-  const request = (): string => {
+  const request = (midway = () => {}): string => {
     end.text = "";
-    end.send("GET /no HTTP/1.1\r\nhost: elsewhere\r\n\r\n");
+    end.send("GET /no HTTP/1.1\r\n");
+    settle(mesh);
+    midway();
+    end.send("host: elsewhere\r\n\r\n");
     settle(mesh);
     return end.text.slice(0, 12);
   };
   expect([request(), apps.length]).toEqual(["HTTP/1.1 200", 1]);
-  mesh.swapServer({ ...serverWith({}), endpoints: [], services, clusters: [] });
-  expect(request()).toBe("HTTP/1.1 404");
+  const declare = () =>
+    mesh.swapServer({ ...serverWith({}), endpoints: [], services, clusters: [] });
+  expect([request(declare), end.hasEnded]).toEqual(["HTTP/1.1 404", true]);
 });

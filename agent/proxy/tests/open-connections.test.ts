@@ -1,0 +1,149 @@
+// Tests that an open connection behaves like a new one after a change, or is closed (ADR 100).
+import { describe, expect, test } from "bun:test";
+import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import {
+  app,
+  dial,
+  GET,
+  ok,
+  responding,
+  settle,
+} from "../../../test/support/http/http-conversation.ts";
+import { GET_FIELDS, Http2End } from "../../../test/support/http/http2-end.ts";
+import { DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
+import { MeshFixture, serverWith, workload } from "../../../test/support/mesh/mesh-fixture.ts";
+
+const sidecar = (hosts: string, mode: string): string => `
+apiVersion: networking.istio.io/v1
+kind: Sidecar
+metadata: { name: default, namespace: default }
+spec: { egress: [{ hosts: ["${hosts}"] }], outboundTrafficPolicy: { mode: ${mode} } }
+`;
+const LAST = /^HTTP\/1.1 200 .*connection: close/s;
+const isClosed = ({ hasEnded, closed }: TextEnd): boolean => hasEnded || closed !== undefined;
+
+function withApp<M extends MeshFixture>(mesh: M): M {
+  app(
+    mesh,
+    responding(() => ok()),
+  );
+  return mesh;
+}
+
+function get(mesh: MeshFixture, client: TextEnd): string {
+  client.send(GET);
+  settle(mesh);
+  return client.take();
+}
+
+describe("a kept-alive HTTP connection of a local client", () => {
+  test("serves one more request and closes when a Sidecar hides its service", () => {
+    const mesh = withApp(new DocumentMesh(""));
+    const client = mesh.dial("server", 80);
+    expect(get(mesh, client)).toBe(ok());
+    mesh.apply(sidecar("~/*", "ALLOW_ANY"));
+    expect(get(mesh, client)).toMatch(LAST);
+    expect(isClosed(client)).toBe(true);
+  });
+
+  test("gets GOAWAY with HTTP/2, and its stream in transit is served", () => {
+    const mesh = withApp(new DocumentMesh(""));
+    const client = new Http2End("client");
+    client.attach(mesh.open("server", 80, client));
+    settle(mesh);
+    client.headers(1, GET_FIELDS, true);
+    mesh.apply(sidecar("~/*", "ALLOW_ANY"));
+    settle(mesh);
+    expect(client.take().join()).toMatch(/GOAWAY.*:status=200/s);
+  });
+
+  test("is closed when its service is hidden under REGISTRY_ONLY", () => {
+    const mesh = withApp(new DocumentMesh(""));
+    const client = mesh.dial("server", 80);
+    get(mesh, client);
+    mesh.apply(sidecar("./*", "REGISTRY_ONLY"));
+    expect(get(mesh, client)).toBe(ok());
+    mesh.apply(sidecar("~/*", "REGISTRY_ONLY"));
+    settle(mesh);
+    expect(isClosed(client)).toBe(true);
+  });
+
+  test("closes after its next response when its workload gets another identity", () => {
+    const mesh = withApp(new MeshFixture());
+    const client = dial(mesh);
+    get(mesh, client);
+    mesh.swapClient({ workloads: [workload("other")] });
+    expect(get(mesh, client)).toMatch(LAST);
+  });
+});
+
+describe("a kept-alive HTTP connection to a local app", () => {
+  function connected() {
+    const mesh = withApp(new MeshFixture());
+    const client = new TextEnd();
+    const from = { address: "10.0.0.7", to: { address: "10.0.0.2", port: 8080 } };
+    client.attach(mesh.server.arrive(client, from));
+    expect(get(mesh, client)).toBe(ok());
+    return { mesh, client };
+  }
+
+  test("is closed when the port is no longer declared", () => {
+    const { mesh, client } = connected();
+    mesh.swapServer({ workloads: [] });
+    settle(mesh);
+    expect(isClosed(client)).toBe(true);
+  });
+
+  test("closes after its next response when the port is declared as TCP", () => {
+    const { mesh, client } = connected();
+    mesh.swapServer(serverWith({ protocol: "tcp" }));
+    expect(get(mesh, client)).toMatch(LAST);
+  });
+});
+
+describe("an outbound TCP connection", () => {
+  function connected() {
+    const mesh = new DocumentMesh("");
+    mesh.server.network.listen(7070, () => {});
+    mesh.fabric.host("192.0.2.1").listen(5432, () => {});
+    const clients = [mesh.dial("server", 7070), mesh.dial("192.0.2.1", 5432)];
+    const closedAfter = (change: () => void): boolean[] => {
+      settle(mesh);
+      change();
+      settle(mesh);
+      return clients.map(isClosed);
+    };
+    return { mesh, closedAfter };
+  }
+
+  test.each([
+    ["~/*", "ALLOW_ANY", [false, false]],
+    ["./*", "REGISTRY_ONLY", [false, true]],
+    ["~/*", "REGISTRY_ONLY", [true, true]],
+  ])("is reset only if a Sidecar for %s with %s rejects new ones", (hosts, mode, expected) => {
+    const { mesh, closedAfter } = connected();
+    expect(closedAfter(() => mesh.apply(sidecar(hosts, mode)))).toEqual(expected);
+  });
+
+  test("can finish after its service was removed", () => {
+    const { mesh, closedAfter } = connected();
+    const empty = { services: [], clusters: [], endpoints: [] };
+    const remove = () => mesh.swapClient({ ...empty, outboundPolicy: "registry_only" });
+    expect(closedAfter(remove)).toEqual([false, true]);
+  });
+});
+
+test("an outbound WebSocket is reset when its service is hidden under REGISTRY_ONLY", () => {
+  const mesh = new DocumentMesh("");
+  const upgrade = "connection: upgrade\r\nupgrade: chat\r\n\r\n";
+  app(mesh, () => `HTTP/1.1 101 Switching Protocols\r\n${upgrade}`);
+  const client = mesh.dial("server", 80);
+  client.send(`GET / HTTP/1.1\r\nhost: server\r\n${upgrade}`);
+  settle(mesh);
+  mesh.apply(sidecar("./*", "REGISTRY_ONLY"));
+  settle(mesh);
+  expect([client.text.slice(9, 12), isClosed(client)]).toEqual(["101", false]);
+  mesh.apply(sidecar("~/*", "REGISTRY_ONLY"));
+  settle(mesh);
+  expect(isClosed(client)).toBe(true);
+});
