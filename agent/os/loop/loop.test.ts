@@ -1,7 +1,9 @@
 // Tests the event loop: its clock, poll delays, error handling and periodic upkeep.
 import { expect, test } from "bun:test";
 import { closeSync, openSync } from "node:fs";
+import { AF_UNIX, EPOLLOUT, SOCK_STREAM } from "../sys/libc.ts";
 import { Loop } from "./loop.ts";
+import { moreLibc } from "./shared-socket.ts";
 
 const THREAD = new URL("../../../test/support/threads/clock-thread.ts", import.meta.url);
 
@@ -97,4 +99,28 @@ test("an idle loop keeps iterating after its upkeep ends, so that it does not ap
   });
   loop.stop();
   expect((iterations[2] as number) - endsMs).toBeLessThan(1_900);
+});
+
+test("an event of a closed socket with an open copy does not reach the next owner of its number", async () => {
+  const F_DUPFD = 0;
+  const loop = new Loop();
+  const { libc, scratch } = loop;
+  const pair = (): [number, number] => {
+    moreLibc().socketpair(AF_UNIX, SOCK_STREAM, 0, loop.at(scratch.at));
+    const [own = -1, other = -1] = scratch.arena.words.subarray(scratch.at >> 2);
+    return [own, other];
+  };
+  const [[old, oldPeer], [next, nextPeer]] = [pair(), pair()];
+  const fd = libc.fcntl(old, F_DUPFD, 900); // `old` stands for a child's copy
+  loop.watch(fd, { onReady() {} });
+  libc.close(fd);
+  expect(libc.fcntl(next, F_DUPFD, fd)).toBe(fd);
+  const events: number[] = [];
+  loop.watch(fd, { onReady: (flags) => events.push(flags) });
+  libc.close(oldPeer);
+  await loop.start();
+  while (events.length === 0) await new Promise(setImmediate);
+  loop.stop();
+  for (const one of [old, next, nextPeer, fd]) libc.close(one);
+  expect(events).toEqual([EPOLLOUT]);
 });

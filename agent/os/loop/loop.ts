@@ -59,6 +59,8 @@ export const HEARTBEATS_BYTES = 2_048;
 /** struct epoll_event is packed on x86-64 only. */
 const EVENT_WORDS = process.arch === "x64" ? 3 : 4;
 const DATA_WORD = process.arch === "x64" ? 1 : 2;
+/** Generations of registrations wrap here, so that they stay small integers. */
+const GENERATIONS = 2 ** 30;
 
 /**
  * Longest delay of the runtime's timers (fetch, TLS), which our loop cannot see. I/O for the
@@ -122,6 +124,13 @@ export class Loop implements Clock {
   readonly #epoll: number;
   #runtimeEpoll = -1;
   readonly #watchers: (Watcher | undefined)[] = [];
+  /**
+   * By fd: the generation of its registration, which each event carries. A closed socket stays in
+   * the epoll set while a copy is open, for example in a child process before its exec(). Its events
+   * must not reach the next owner of that fd number.
+   */
+  readonly #generations: number[] = [];
+  #lastGeneration = 0;
   /**
    * Closed after the batch, so that an fd number is not reused while an event for its old owner is
    * still pending.
@@ -222,7 +231,11 @@ export class Loop implements Clock {
   watch(fd: number, watcher: Watcher, how: "edge" | "level" = "edge"): boolean {
     const events = how === "edge" ? EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLET : EPOLLIN;
     this.#watchers[fd] = watcher;
-    return this.#control(EPOLL_CTL_ADD, fd, events) === 0;
+    const generation = (this.#lastGeneration % GENERATIONS) + 1;
+    this.#lastGeneration = generation;
+    if (this.#control(EPOLL_CTL_ADD, fd, events, this.#epoll, generation) !== 0) return false;
+    this.#generations[fd] = generation;
+    return true;
   }
   /**
    * Registers an fd without subscribing to its events, so that it is closed if the thread dies.
@@ -296,12 +309,18 @@ export class Loop implements Clock {
     return work.finally(() => this.#promises--);
   }
 
-  #control(operation: number, fd: number, events: number, epoll = this.#epoll): number {
+  #control(
+    operation: number,
+    fd: number,
+    events: number,
+    epoll = this.#epoll,
+    generation = 0,
+  ): number {
     const words = this.arena.words;
     const word = EVENT_AT >> 2;
     words[word] = events;
     words[word + DATA_WORD] = fd;
-    words[word + DATA_WORD + 1] = 0;
+    words[word + DATA_WORD + 1] = generation;
     return this.libc.epoll_ctl(epoll, operation, fd, this.at(EVENT_AT));
   }
 
@@ -388,7 +407,8 @@ export class Loop implements Clock {
       const word = (EVENTS_AT >> 2) + i * EVENT_WORDS;
       const fd = words[word + DATA_WORD] as number;
       if (fd === this.#runtimeEpoll) isRuntimeReady = true;
-      else this.#dispatch(this.#watchers[fd], words[word] as number);
+      else if (words[word + DATA_WORD + 1] === this.#generations[fd])
+        this.#dispatch(this.#watchers[fd], words[word] as number);
     }
     this.#receive();
     if (count > 0) {

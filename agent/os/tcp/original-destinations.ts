@@ -60,10 +60,7 @@ export class RedirectedCalls {
    */
   #resetAndForget(): void {
     const calls = this.#reset.splice(0);
-    for (const { fd } of calls) {
-      this.#loop.unwatch(fd); // otherwise the reset's event could reach the next owner of this fd
-      resetShared(this.#loop.scratch, fd);
-    }
+    for (const { fd } of calls) resetShared(this.#loop.scratch, fd);
     this.#conntrack ??= new ConntrackSocket();
     for (const call of calls) this.#conntrack.delete(call);
   }
