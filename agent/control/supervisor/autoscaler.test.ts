@@ -176,3 +176,11 @@ test("a thread that waits for a dead thread's listeners opens new ones", () => {
   on.growth.serves(on.thread(0));
   expect(on.last(1)).toEqual({ type: "take_listeners", set: 1, sockets: [] });
 });
+
+test("a thread whose listeners were closed with the first thread opens new ones", () => {
+  const on = grown();
+  for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
+  for (const first of on.threads.splice(0, 1)) on.growth.ended(first);
+  on.sendFrom(0, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  expect(on.last(1)).toEqual({ type: "take_listeners", set: 1, sockets: [] });
+});

@@ -149,7 +149,11 @@ export class ThreadAutoscaler {
     const to = this.#moving.get(set);
     this.#moving.delete(set);
     this.#holders.delete(set);
-    if (to === undefined || !this.#deps.threads().includes(to)) return; // the sockets were closed with that thread
+    if (to === undefined || !this.#deps.threads().includes(to)) {
+      // The sockets were closed with that thread. A thread that gave its own set opens a new one.
+      for (const one of this.#all("serves")) if (one.config.index === set) this.#reload(one);
+      return;
+    }
     to.handle.send({ type: "take_listeners", set, sockets });
     this.#holders.set(set, to);
     if (to.config.index === set) this.#began(to);
@@ -214,10 +218,15 @@ export class ThreadAutoscaler {
         return;
       }
       case "stays":
-        thread.stage = "loads";
-        this.serves(thread);
+        this.#reload(thread);
         return;
     }
+  }
+
+  /** Gives a thread without listeners its set again. */
+  #reload(thread: ScaledThread): void {
+    thread.stage = "loads";
+    this.serves(thread);
   }
 
   /** Call after the thread's sockets are closed. */
