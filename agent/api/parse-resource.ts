@@ -13,7 +13,7 @@ import { proxyConfigSpec } from "./networking/proxy-config.ts";
 import { routeWarnings } from "./networking/route-warnings.ts";
 import { serviceEntrySpec } from "./networking/service-entry.ts";
 import { serviceEntryWarnings } from "./networking/service-entry-warnings.ts";
-import { virtualServiceSpec } from "./networking/virtual-service.ts";
+import type { VirtualServiceSpec } from "./networking/virtual-service.ts";
 import { canonicalJson } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 import { DRY_RUN, isDryRun } from "./schema/policy-values.ts";
@@ -59,6 +59,14 @@ export function parseResource(
 
 /** Like parseResource, but also returns the warnings of an accepted resource. */
 export function checkResource(document: unknown, location: SourceLocation = ""): CheckedResource {
+  const reason = sizeReason(document);
+  if (reason === undefined) return checkBoundedResource(document, location);
+  const at = typeof location === "string" ? location : location([]);
+  const problem: Problem = { ...(at ? { location: at } : {}), path: "", reason, severity: "error" };
+  return { resource: undefined, problems: [problem] };
+}
+
+function checkBoundedResource(document: unknown, location: SourceLocation): CheckedResource {
   const problems: Problem[] = [];
   const found = envelopeOf(document);
   const report = (severity: Problem["severity"], path: FieldPath, reason: string): void => {
@@ -104,6 +112,35 @@ export function checkResource(document: unknown, location: SourceLocation = ""):
   return problems.some((p) => p.severity === "error")
     ? { resource: undefined, problems }
     : { resource, problems };
+}
+
+const DEPTH_MAX = 64;
+const VALUES_MAX = 65_536;
+
+/**
+ * Rejects a document that would be expensive to validate, and stops reading at that point. A YAML
+ * alias counts each time that it is used.
+ */
+function sizeReason(document: unknown): string | undefined {
+  let values = 0;
+  let chars = 0;
+  const pending: (readonly [value: unknown, depth: number])[] = [[document, 0]];
+  for (const [value, depth] of pending) {
+    if (depth > DEPTH_MAX) return `is nested more than ${DEPTH_MAX} levels deep`;
+    if (typeof value === "string") chars += value.length;
+    if (chars > UNIT_BYTES_MAX) return `is too large: more than ${UNIT_BYTES_MAX / 4} characters`;
+    const children = childrenOf(value);
+    values += children.length;
+    if (values > VALUES_MAX) return `is too large: more than ${VALUES_MAX} values`;
+    for (const child of children) pending.push([child, depth + 1]);
+  }
+  return undefined;
+}
+
+/** The items of a list, or the keys and values of a mapping. */
+function childrenOf(value: unknown): readonly unknown[] {
+  if (typeof value !== "object" || value === null) return [];
+  return Array.isArray(value) ? value : [...Object.keys(value), ...Object.values(value)];
 }
 
 function documentOf(found: Envelope, spec: unknown): ResourceDocument | undefined {
@@ -221,7 +258,8 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
     );
   }
   if (kind === "ServiceEntry") return serviceEntryWarnings(serviceEntrySpec.parse(spec));
-  if (kind === "VirtualService") return routeWarnings(virtualServiceSpec.parse(spec));
+  // The spec is valid, and parsing it again would parse every regex again.
+  if (kind === "VirtualService") return routeWarnings(spec as VirtualServiceSpec);
   return [];
 }
 

@@ -1,5 +1,6 @@
 // Dry compile: the last check before a change is stored. Runs the agents' compiler on the
 // configuration that each host would receive if it supported every field.
+
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { MeshSettings } from "../../agent/api/session/session.ts";
@@ -10,6 +11,7 @@ import {
   SLOTS_PER_BLOCK,
   SlotAllocator,
 } from "../../agent/policy/compile/inputs/allocators.ts";
+import type { WorkMeter } from "../../agent/policy/compile/inputs/work-meter.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
 import type { Publication } from "../model/units.ts";
 import type { MeshState } from "../store/store.ts";
@@ -55,15 +57,18 @@ const ITEMS_PER_ITERATION_MAX = 2_000;
  */
 const FEW_SERVICES_MAX = 200;
 
-/**
- * Dry-compiles the candidate for each host. Without a slice, it compiles each host's whole
- * configuration.
- */
+interface DryCompileOptions {
+  /** Absent: each host's whole configuration is compiled. */
+  readonly slice?: Slice | undefined;
+  readonly work?: WorkMeter | undefined;
+  readonly fewServicesMax?: number;
+}
+
+/** Dry-compiles the candidate for each host. Rejects with WorkExceeded at the limit of `work`. */
 export async function dryCompile(
   candidate: Candidate,
   hosts: readonly string[],
-  slice?: Slice,
-  fewServicesMax = FEW_SERVICES_MAX,
+  { slice, work, fewServicesMax = FEW_SERVICES_MAX }: DryCompileOptions = {},
 ): Promise<DryCompileResult> {
   const found = new Map<string, Problem>();
   const slotCounts = new Map<string, number>();
@@ -87,8 +92,9 @@ export async function dryCompile(
       common === undefined
         ? { resources: documents, services }
         : { resources: documents.filter(isLocal), services: [] };
-    items += part.services.length + part.resources.length;
-    const { problems, slotCount } = dryCompileHost(candidate, name, part);
+    const spentBefore = work?.spent ?? 0;
+    const { problems, slotCount } = dryCompileHost(candidate, name, part, work);
+    items += part.services.length + part.resources.length + (work?.spent ?? 0) - spentBefore;
     for (const problem of problems.filter((one) => common === undefined || isLocalProblem(one)))
       found.set(problemKey(problem), problem);
     slotsOfScope.set(scope, common ?? slotCount);
@@ -102,19 +108,23 @@ export function dryCompileHost(
   { state, mesh, catalog, publication }: Candidate,
   name: string,
   part?: Pick<CompileInput, "resources" | "services">,
+  work?: WorkMeter,
 ): { readonly problems: readonly Problem[]; readonly slotCount: number } {
   const slots = new SlotAllocator(0, SLOTS_MAX).draft();
-  const { problems } = compile({
-    epoch: state.epoch,
-    version: state.version,
-    mesh,
-    host: { name, addresses: state.hosts.find((host) => host.name === name)?.addresses ?? [] },
-    resources: part?.resources ?? publication.documentsFor(name),
-    services: part?.services ?? catalog.services,
-    endpoints: part?.services.length === 0 ? new Map() : catalog.endpoints,
-    slots,
-    ports: new PortAllocator().draft(),
-  });
+  const { problems } = compile(
+    {
+      epoch: state.epoch,
+      version: state.version,
+      mesh,
+      host: { name, addresses: state.hosts.find((host) => host.name === name)?.addresses ?? [] },
+      resources: part?.resources ?? publication.documentsFor(name),
+      services: part?.services ?? catalog.services,
+      endpoints: part?.services.length === 0 ? new Map() : catalog.endpoints,
+      slots,
+      ports: new PortAllocator().draft(),
+    },
+    work,
+  );
   return { problems, slotCount: slots.allocated.size * SLOTS_PER_BLOCK };
 }
 

@@ -2,6 +2,7 @@
 // affected slice of the mesh where one exists (dry-compile-slice.ts). The number of shared counters
 // depends on the whole mesh. A full compile measures it, and each slice adds its growth to that
 // figure.
+
 import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
@@ -16,6 +17,7 @@ import {
   WRITER_SLOTS_MAX,
 } from "./compile-hosts.ts";
 import { type Slice, sliceOf } from "./dry-compile-slice.ts";
+import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
 
 /**
  * Up to this many config units, an operator's change is compiled with the whole mesh, which is
@@ -34,6 +36,7 @@ export interface ProposedChange {
   readonly put: readonly ResourceDocument[];
   readonly removed: readonly ResourceDocument[];
   readonly isByWriter: boolean;
+  readonly workLimit?: WorkLimit | undefined;
 }
 
 export interface ValidationResult {
@@ -90,15 +93,10 @@ export class DryCompiler {
       hostsMax: COMPILED_HOSTS_MAX,
     });
     if (slice === undefined) return undefined;
-    const now = await dryCompile(candidate, slice.hosts, slice);
-    const then = await dryCompile(last.candidate, slice.hosts, slice);
-    const weights = new Map(last.weights);
-    let growth = 0;
-    for (const [host, count] of now.slotCounts) {
-      const more = count - (then.slotCounts.get(host) ?? 0);
-      if (more > 0) weights.set(host, (weights.get(host) ?? 0) + more);
-      growth = Math.max(growth, more);
-    }
+    const now = await dryCompileWithinLimit(change, slice.hosts, slice);
+    if (now === undefined) return this.#tooMuchWork();
+    const then = await dryCompile(last.candidate, slice.hosts, { slice });
+    const { weights, growth } = weightsAfter(last.weights, now, then);
     const slotCount = last.slotCount + growth;
     // The estimate is inexact, so it is trusted only far from the limit.
     if (growth > 0 && slotCount > (isByWriter ? WRITER_SLOTS_MAX : SLOTS_MAX) / 2) return undefined;
@@ -118,7 +116,8 @@ export class DryCompiler {
     const { current, candidate, put, isByWriter } = change;
     const heavy = heaviest(this.#baseline?.weights ?? new Map()).map(([host]) => host);
     const hosts = [...new Set([...sample, ...heavy])];
-    const now = await dryCompile(candidate, hosts);
+    const now = await dryCompileWithinLimit(change, hosts);
+    if (now === undefined) return this.#tooMuchWork();
     const slotCount = mostSlots(now);
     const isGreedy = isByWriter && slotCount > WRITER_SLOTS_MAX;
     const before =
@@ -136,6 +135,35 @@ export class DryCompiler {
       baseline: { candidate, slotCount, weights: new Map(heaviest(now.slotCounts)) },
     };
   }
+
+  #tooMuchWork() {
+    return { problems: [TOO_MUCH_WORK], baseline: this.#baseline };
+  }
+}
+
+/** Dry-compiles the mesh with the change. Undefined: the change exceeds its work limit. */
+function dryCompileWithinLimit(
+  { current, candidate, workLimit }: ProposedChange,
+  hosts: readonly string[],
+  slice?: Slice,
+): Promise<DryCompileResult | undefined> {
+  if (workLimit === undefined) return dryCompile(candidate, hosts, { slice });
+  return workLimit.run(
+    (work) => dryCompile(candidate, hosts, { slice, work }),
+    async (work) => current && dryCompile(current, hosts, { slice, work }),
+  );
+}
+
+/** Adds each host's growth in counters to its weight. `growth` is the largest of any host. */
+function weightsAfter(before: Baseline["weights"], now: DryCompileResult, then: DryCompileResult) {
+  const weights = new Map(before);
+  let growth = 0;
+  for (const [host, count] of now.slotCounts) {
+    const more = count - (then.slotCounts.get(host) ?? 0);
+    if (more > 0) weights.set(host, (weights.get(host) ?? 0) + more);
+    growth = Math.max(growth, more);
+  }
+  return { weights, growth };
 }
 
 const EMPTY_RESULT: DryCompileResult = { problems: [], slotCounts: new Map() };
@@ -152,7 +180,9 @@ async function dryCompileBefore(
 ): Promise<DryCompileResult> {
   const titles = new Set(put.map(titleOf));
   const isNeeded = now.problems.some(({ document = "" }) => !titles.has(document));
-  return isNeeded && current !== undefined ? await dryCompile(current, hosts, slice) : EMPTY_RESULT;
+  return isNeeded && current !== undefined
+    ? await dryCompile(current, hosts, { slice })
+    : EMPTY_RESULT;
 }
 
 function newProblems(

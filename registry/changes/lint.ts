@@ -179,7 +179,9 @@ function advice(wanted: Labels, labels: readonly Labels[]): string {
   const known = [...new Set(labels.flatMap(pairsOf))].sort();
   if (known.length === 0)
     return "no Workload there has labels; write them in its `metadata.labels`";
-  const unknown = pairsOf(wanted).filter((pair) => !known.includes(pair));
+  const unknown = pairsOf(wanted)
+    .filter((pair) => !known.includes(pair))
+    .slice(0, LABELS_LISTED_MAX);
   const meant = unknown.flatMap((pair) => suggest(pair, known) ?? []);
   if (meant.length > 0) return `did you mean \`${meant.join(", ")}\`?`;
   const more = known.length > LABELS_LISTED_MAX ? " and others" : "";

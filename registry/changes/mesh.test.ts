@@ -1,5 +1,6 @@
 // Tests how the config server validates, stores and distributes changes to resources and hosts.
-import { beforeEach, expect, test } from "bun:test";
+
+import { beforeEach, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { parseAllDocuments } from "yaml";
 import type { UnitBody } from "../../agent/api/session/session.ts";
@@ -10,6 +11,7 @@ import { Hub } from "../push/hub.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 import { StoreUnavailable } from "../store/store.ts";
 import { Mesh } from "./mesh.ts";
+import { TOO_MUCH_WORK, WorkLimit } from "./work-limit.ts";
 
 let clock: VirtualClock;
 let store: SqliteStore;
@@ -532,4 +534,65 @@ test("a WorkloadGroup without members is accepted with a hint on how hosts join 
   expect(await reasons()).toEqual([]);
   expect((await apply([group])).ok).toBe(true);
   expect(namesFor("vm-1")).toEqual(["Workload vms"]);
+});
+
+describe("a request with a work limit", () => {
+  const many = <T>(length: number, one: (i: number) => T): T[] =>
+    Array.from({ length }, (_, i) => one(i));
+  const istio = (kind: string, spec: object, name = "a") => ({
+    apiVersion: "networking.istio.io/v1",
+    kind,
+    metadata: { name, namespace: "default" },
+    spec,
+  });
+  const entry = (hosts: number, ports: number) =>
+    istio("ServiceEntry", {
+      hosts: many(hosts, (i) => `a${i}.example`),
+      ports: many(ports, (i) => ({ number: i + 1, name: `p${i}`, protocol: "HTTP" })),
+      resolution: "DNS",
+    });
+  const direct = { directResponse: { status: 200 } };
+  /** Cheap to compile, but 1,000 units by its size. */
+  const large = istio("VirtualService", {
+    hosts: ["*.example"],
+    http: [{ name: "n".repeat(100_000), ...direct }],
+  });
+  const reasons = async (...documents: readonly unknown[]) =>
+    (await mesh.validate(documents, { workLimit: new WorkLimit() })).flatMap((one) =>
+      one.severity === "error" ? one.reason : [],
+    );
+
+  test("is rejected if its endpoints, routes or delegates multiply", async () => {
+    const match = many(500, (i) => ({ uri: { exact: `/${i}` } }));
+    const root = istio("VirtualService", {
+      hosts: ["a"],
+      http: [{ match, delegate: { name: "b" } }],
+    });
+    const delegate = istio("VirtualService", { http: [{ match, ...direct }] }, "b");
+    for (const documents of [[entry(1_000, 200)], [entry(30, 10), large], [root, delegate]])
+      expect(await reasons(...documents)).toEqual([TOO_MUCH_WORK.reason]);
+    expect(await reasons(entry(10, 10), large)).toEqual([]);
+  });
+
+  test("is rejected if all its documents together have too many regexes", async () => {
+    const match = many(30, () => ({ uri: { regex: "a{1000}" } }));
+    const one = (i: number) =>
+      istio("VirtualService", { hosts: ["a"], http: [{ match, ...direct }] }, `v${i}`);
+    expect(await reasons(...many(14, one))).toEqual([TOO_MUCH_WORK.reason]);
+  });
+
+  test("is not charged for what an admin has stored", async () => {
+    expect((await apply([entry(30, 10), large])).ok).toBe(true);
+    expect(await reasons(istio("DestinationRule", { host: "a0.example" }))).toEqual([]);
+  });
+
+  test("cannot make the schema read a huge or deep document, or list errors without end", async () => {
+    const deep = JSON.parse(`${"[".repeat(100)}${"]".repeat(100)}`);
+    expect(await reasons(istio("VirtualService", { hosts: deep }))).toEqual([
+      "is nested more than 64 levels deep",
+    ]);
+    const wide = istio("VirtualService", { hosts: many(70_000, () => 1) });
+    expect(await reasons(wide)).toEqual(["is too large: more than 65536 values"]);
+    expect(await reasons(...many(5_000, () => 0))).toHaveLength(1_000);
+  });
 });

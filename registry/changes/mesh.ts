@@ -4,7 +4,6 @@
 
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { AppliedResource, ApplyResponse } from "../../agent/api/operator/operator-api.ts";
-import { checkResource } from "../../agent/api/parse-resource.ts";
 import { canonicalJson, readRollout, refOf, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { UNITS_MAX } from "../../agent/api/session/deltas.ts";
@@ -38,6 +37,7 @@ import type {
 import { keyOf, keyText } from "../store/store.ts";
 import { removedForAbsence } from "./absent-removals.ts";
 import { Candidates, withAllWorkloads } from "./candidates.ts";
+import { checkDocuments } from "./check-documents.ts";
 import type { Candidate } from "./compile-hosts.ts";
 import { withCreationTimes } from "./creation-times.ts";
 import { afterDiscovered, linesOfDiscovered } from "./discovered-change.ts";
@@ -47,8 +47,8 @@ import { HostReports } from "./host-reports.ts";
 import { lint } from "./lint.ts";
 import { type RecordedChange, type Sealing, sealEdits, undoStatus } from "./undo-log.ts";
 import { versionSkewProblems } from "./version-skew.ts";
+import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
 
-export const DOCUMENTS_PER_APPLY_MAX = 20_000;
 const CONFLICT_RETRIES_MAX = 32;
 /**
  * With several servers, each commit is followed by a pause of this many times its duration. A
@@ -80,6 +80,8 @@ export interface ApplyRequest {
   /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
   readonly check?: EditCheck | undefined;
   readonly isByWriter?: boolean;
+  /** Absent: the request may cause any amount of work. */
+  readonly workLimit?: WorkLimit | undefined;
   /**
    * For operators who may not read provider headers. The response then does not depend on the
    * header values in `documents`, so it cannot confirm a guess. Requires a dry run, or a `check`
@@ -152,14 +154,14 @@ export class Mesh {
   }
 
   /** Applies all documents or none. A dry run does everything except the commit. */
-  apply(request: ApplyRequest): Promise<Result<ApplyResponse, Refusal>> {
-    const checked = checkDocuments(request.documents);
+  async apply(request: ApplyRequest): Promise<Result<ApplyResponse, Refusal>> {
+    const checked = await checkDocuments(request.documents, request.workLimit);
     const { problems } = checked;
     const documents = request.ignoresProviderHeaders
       ? checked.documents.map(withoutProviderHeaders)
       : checked.documents;
     if (problems.some(({ severity }) => severity === "error")) {
-      return Promise.resolve(err({ code: "invalid_resource", problems }));
+      return err({ code: "invalid_resource", problems });
     }
     return this.#serial.run(() =>
       this.#change(request, (state) => {
@@ -202,6 +204,7 @@ export class Mesh {
           titles,
           problems: all,
           isByWriter: request.isByWriter === true,
+          workLimit: request.workLimit,
         });
       }),
     );
@@ -212,7 +215,7 @@ export class Mesh {
    */
   async validate(
     documents: readonly unknown[],
-    options: Pick<ApplyRequest, "ignoresProviderHeaders"> = {},
+    options: Pick<ApplyRequest, "ignoresProviderHeaders" | "workLimit"> = {},
   ): Promise<readonly Problem[]> {
     const checked = await this.apply({ ...options, documents, user: "", isDryRun: true });
     return checked.ok ? checked.value.warnings : checked.error.problems;
@@ -449,9 +452,11 @@ export class Mesh {
   /** Builds and validates the candidate for a change, or returns the reason to reject it. */
   async #plan(
     state: MeshState,
-    { change, titles, problems, isByWriter = false }: Computed,
+    { change, titles, problems, isByWriter = false, workLimit }: Computed,
   ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
     const isEmpty = change.actions.length === 0;
+    if (workLimit?.admits(change.put) === false)
+      return err({ code: "invalid_resource", problems: [TOO_MUCH_WORK] });
     const current = this.#candidates.ofStored(state);
     const stored = isEmpty ? state : stateAfter(state, change);
     const made = isEmpty ? current : this.#candidates.make(stored);
@@ -465,6 +470,7 @@ export class Mesh {
           put: change.put,
           removed: editsOf(state, [], change.remove).map(({ subject }) => subject),
           isByWriter,
+          workLimit,
         });
     const broken = [...selectionProblems(stored, titles, change.put), ...verdict.problems];
     const { unitCount } = candidate.publication;
@@ -507,6 +513,7 @@ interface Computed {
   readonly titles: readonly string[];
   readonly problems: readonly Problem[];
   readonly isByWriter?: boolean;
+  readonly workLimit?: WorkLimit | undefined;
 }
 
 const storable = ({ isUnaudited, ...change }: Change) => ({
@@ -537,36 +544,6 @@ function changeOf(
 ): "created" | "configured" | "unchanged" {
   if (before === undefined) return "created";
   return canonicalJson(before) === canonicalJson(now) ? "unchanged" : "configured";
-}
-
-/**
- * Validates documents against their schemas. Skipped Kubernetes kinds produce warnings; any other
- * problem is an error that rejects the whole apply.
- */
-export function checkDocuments(values: readonly unknown[]): {
-  readonly documents: readonly ResourceDocument[];
-  readonly problems: readonly Problem[];
-} {
-  const problems: Problem[] = [];
-  const documents = new Map<string, ResourceDocument>();
-  if (values.length > DOCUMENTS_PER_APPLY_MAX) {
-    const reason = `${values.length} documents at once; at most ${DOCUMENTS_PER_APPLY_MAX}`;
-    return { documents: [], problems: [{ path: "", reason, severity: "error" }] };
-  }
-  for (const [i, value] of values.entries()) {
-    const checked = checkResource(value, `document ${i + 1}`);
-    problems.push(...checked.problems);
-    if (checked.resource === undefined) continue;
-    const ref = refOf(checked.resource);
-    if (documents.has(ref)) {
-      const document = titleOf(checked.resource);
-      const location = `document ${i + 1}`;
-      const reason = "appears twice in this apply: keep one";
-      problems.push({ document, location, path: "metadata.name", reason, severity: "error" });
-    }
-    documents.set(ref, checked.resource);
-  }
-  return { documents: [...documents.values()], problems };
 }
 
 /** A change that concerns the pending step of `meshctl adopt` also undoes that step. */

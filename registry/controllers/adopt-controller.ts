@@ -16,8 +16,9 @@ import {
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
+import { checkDocuments } from "../changes/check-documents.ts";
 import { withCreationTimes } from "../changes/creation-times.ts";
-import { checkDocuments, type Mesh } from "../changes/mesh.ts";
+import type { Mesh } from "../changes/mesh.ts";
 import { versionSkewProblems } from "../changes/version-skew.ts";
 import {
   applyStepReport,
@@ -96,7 +97,7 @@ export class AdoptController {
   async start(request: StepRequest, by: string): Promise<Result<StepView, StepRefusal>> {
     const { mesh, hub, store, clock } = this.#deps;
     const { put: given, remove: names, ...checks } = request;
-    const { documents, problems } = checkDocuments(given);
+    const { documents, problems } = await checkDocuments(given);
     const all = [...problems, ...versionSkewProblems(documents, hub, false)];
     if (hasError(all)) return err({ message: "the step's resources are invalid", problems: all });
     const foreign = documents.find(

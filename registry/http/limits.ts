@@ -60,6 +60,11 @@ export const LOGINS: Budget = { burst: 60, refillMs: 500 };
 export const WRITES: Budget = { burst: 2_000, refillMs: 1_000 };
 /** Each request creates a version, and counts as this many resources. */
 const WRITE_REQUEST_COST = 10;
+/**
+ * Validation of resources per reader or writer. A token stands for roughly 1 ms of the server's
+ * time, so one operator gets about a tenth of it.
+ */
+export const VALIDATIONS: Budget = { burst: 40_000, refillMs: 10 };
 /** Polls of one operator's taps, each of which queries agents. A tap polls twice a second. */
 const POLLS: Budget = { burst: 100, refillMs: 50 };
 /**
@@ -89,6 +94,8 @@ const messageCost = (bytes: number): number => 1 + Math.floor(bytes / 1_024);
 export class Limits {
   /** By operator. A full bucket means that the next read needs an audit record. */
   readonly readings: KeyedRateLimiter;
+  /** By operator. */
+  readonly validations: KeyedRateLimiter;
   readonly #connections: KeyedRateLimiter;
   readonly #requests: KeyedRateLimiter;
   readonly #certificates: KeyedRateLimiter;
@@ -108,6 +115,7 @@ export class Limits {
 
   constructor(clock: Pick<Clock, "nowMs">) {
     this.readings = new KeyedRateLimiter(READINGS, clock);
+    this.validations = new KeyedRateLimiter(VALIDATIONS, clock);
     this.#connections = new KeyedRateLimiter(CONNECTIONS, clock);
     this.#requests = new KeyedRateLimiter(REQUESTS, clock);
     this.#certificates = new KeyedRateLimiter(CERTIFICATES, clock);

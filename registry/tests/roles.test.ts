@@ -225,6 +225,24 @@ test("a writer that floods the audit is rate limited, and other operators are no
   expect((await as(writer, "POST", "/v1/apply", { documents: [] })).status).toBe(200);
 });
 
+test("a reader that repeats an expensive validation is rate limited, and other operators are not", async () => {
+  const greedy = await make("greedy", { roles: ["read"] });
+  const spec = {
+    hosts: Array.from({ length: 1_000 }, (_, i) => `a${i}.example`),
+    ports: Array.from({ length: 200 }, (_, i) => ({ number: i + 1, name: `p${i}` })),
+  };
+  const metadata = { name: "wide", namespace: "shop" };
+  const documents = [
+    { apiVersion: "networking.istio.io/v1", kind: "ServiceEntry", metadata, spec },
+  ];
+  const statuses: number[] = [];
+  while (statuses.length < 40 && !statuses.includes(429))
+    statuses.push((await as(greedy, "POST", "/v1/validate", { documents })).status);
+  expect([statuses[0], statuses.at(-1)]).toEqual([200, 429]);
+  for (let i = 0; i < 40; i++)
+    expect((await as(writer, "POST", "/v1/validate", { documents: [] })).status).toBe(200);
+});
+
 test("a writer cannot take more than half of an agent's shared counters", async () => {
   const many = <T>(length: number, one: (i: number) => T): T[] =>
     Array.from({ length }, (_, i) => one(i));

@@ -34,12 +34,12 @@ export function regexReason(pattern: string): string | undefined {
 
 /**
  * The summed size of the regexes in a spec, which need not be valid. A regex counts at least as its
- * length, because parsing has a cost too.
+ * length, because parsing has a cost too. Counting stops above REGEX_SIZE_SUM_MAX.
  */
 export function regexSizeIn(spec: unknown): number {
   let sum = 0;
   const pending = [spec];
-  while (pending.length > 0) {
+  while (pending.length > 0 && sum <= REGEX_SIZE_SUM_MAX) {
     const value = pending.pop();
     if (isMapping(value)) for (const pattern of patternsOf(value)) sum += sizeInSum(pattern);
     if (typeof value === "object" && value !== null)

@@ -15,7 +15,7 @@ export function suggest(word: string, candidates: readonly string[]): string | u
     const known = fold(candidate);
     // The same stem with another ending is close: `retry` for `retries`, `match` for `matches`.
     const isStem = wanted.length >= 4 && known.startsWith(wanted.slice(0, -1));
-    const distance = isStem ? 1 : editDistance(wanted, known);
+    const distance = isStem ? 1 : editDistance(wanted, known, bestDistance);
     if (distance < bestDistance) {
       best = candidate;
       bestDistance = distance;
@@ -27,8 +27,9 @@ export function suggest(word: string, candidates: readonly string[]): string | u
 /** Ignores case and separators, so `port_level_mtls` equals `portlevelmtls`. */
 const fold = (word: string): string => word.toLowerCase().replaceAll(/[-_]/g, "");
 
-/** Levenshtein distance, computed with two rows. */
-function editDistance(a: string, b: string): number {
+/** Levenshtein distance, computed with two rows. Stops as soon as it must reach `limit`. */
+function editDistance(a: string, b: string, limit: number): number {
+  if (Math.abs(a.length - b.length) >= limit) return limit;
   let previous = Array.from({ length: b.length + 1 }, (_, i) => i);
   for (let i = 1; i <= a.length; i++) {
     const row = [i];
@@ -36,6 +37,7 @@ function editDistance(a: string, b: string): number {
       const substitution = (previous[j - 1] ?? 0) + (a[i - 1] === b[j - 1] ? 0 : 1);
       row.push(Math.min((previous[j] ?? 0) + 1, (row[j - 1] ?? 0) + 1, substitution));
     }
+    if (Math.min(...row) >= limit) return limit;
     previous = row;
   }
   return previous[b.length] ?? 0;

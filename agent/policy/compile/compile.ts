@@ -22,6 +22,7 @@ import { dataThreadsOf } from "./inputs/proxy-config.ts";
 import { ReferenceGrants } from "./inputs/reference-grants.ts";
 import { ProblemList } from "./inputs/rule.ts";
 import { type Sources, sortSources } from "./inputs/sources.ts";
+import type { WorkMeter } from "./inputs/work-meter.ts";
 import { ConnectionRoutes } from "./routes/connection-routes.ts";
 import { HttpRoutes } from "./routes/http-route-hosts.ts";
 import { servedGateways } from "./routes/listeners.ts";
@@ -103,8 +104,9 @@ export function compileWorkloadsOf(
  */
 const COMMON_NAMESPACE = SYSTEM_NAMESPACE;
 
-export function compile(input: CompileInput): Compiled {
-  const problems = new ProblemList();
+/** With a meter, throws WorkExceeded at its limit. */
+export function compile(input: CompileInput, work?: WorkMeter): Compiled {
+  const problems = new ProblemList(work);
   const sources = sortSources(input.resources, problems);
   const namespaces = clientNamespaces(input.host.name, sources);
   const services = withNamesBelow(collectServices(input, sources, problems, namespaces), sources);

@@ -30,11 +30,12 @@ import { isUsable } from "../../auth/operator-access.ts";
 import { writerCheck } from "../../auth/writer-rules.ts";
 import type { ApplyRequest, Refusal } from "../../changes/mesh.ts";
 import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
+import { WORK_MAX, WorkLimit } from "../../changes/work-limit.ts";
 import type { EditCheck } from "../../model/edits.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
 import type { Hub } from "../../push/hub.ts";
 import type { MeshState, StoreUnavailable } from "../../store/store.ts";
-import { bounded, refuse } from "../errors.ts";
+import { bounded, refuse, tooSoon } from "../errors.ts";
 import {
   type OperatorAuthDeps,
   type OperatorEnv,
@@ -123,10 +124,34 @@ function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
   return refuse(c, ...errorResponseOf(refusal), { problems, ...hint });
 }
 
+/** Work units and characters of a request's body that cost one token of VALIDATIONS. */
+const WORK_PER_TOKEN = 100;
+const CHARS_PER_TOKEN = 1_000;
+
+/**
+ * Runs a request that validates resources. A reader or writer pays for the most work in advance, so
+ * that parallel requests count too. The unused part is refunded.
+ */
+async function withWorkLimit(
+  c: Context<OperatorEnv>,
+  { limits }: OperatorRoutesDeps,
+  run: (workLimit: WorkLimit | undefined) => Promise<Response>,
+): Promise<Response> {
+  if (isAdmin(c.get("roles"))) return run(undefined);
+  const operator = c.get("operator");
+  const cost = WORK_MAX / WORK_PER_TOKEN + (await c.req.text()).length / CHARS_PER_TOKEN;
+  const waitMs = limits.validations.take(operator, cost);
+  if (waitMs > 0) return tooSoon(c, waitMs, "too many expensive requests by this operator");
+  const workLimit = new WorkLimit();
+  const response = await run(workLimit);
+  limits.validations.refund(operator, (WORK_MAX - workLimit.spent) / WORK_PER_TOKEN);
+  return response;
+}
+
 async function applyAs(
   c: Context<OperatorEnv>,
   deps: OperatorRoutesDeps,
-  change: Pick<ApplyRequest, "documents" | "undoes">,
+  change: Pick<ApplyRequest, "documents" | "undoes" | "workLimit">,
 ): Promise<Response> {
   const isDryRun = c.req.query("dryRun") === "1";
   const isForced = c.req.query("force") === "1";
@@ -169,24 +194,31 @@ async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<
   if (!isAdmin(c.get("roles")) && revealsSecrets(undoes, c.get("operator"), deps.clock.wallMs()))
     return refuse(c, 403, "forbidden", REVEALS, { hint: "apply your own files, or ask an admin" });
   const documents = undoes.edits.flatMap(({ before }) => before ?? []);
-  return applyAs(c, deps, { documents, undoes });
+  return withWorkLimit(c, deps, (workLimit) => applyAs(c, deps, { documents, undoes, workLimit }));
 }
 
 function resourceRoutes(deps: OperatorRoutesDeps) {
   const { store, mesh } = deps;
   return new Hono<OperatorEnv>()
-    .post("/v1/apply", bounded(OPERATOR_BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, applyBody);
-      return body.ok ? applyAs(c, deps, body.value) : body.error;
-    })
+    .post("/v1/apply", bounded(OPERATOR_BODY_BYTES_MAX), (c) =>
+      withWorkLimit(c, deps, async (workLimit) => {
+        const body = await readOperatorsBody(c, applyBody);
+        return body.ok ? applyAs(c, deps, { ...body.value, workLimit }) : body.error;
+      }),
+    )
     .post("/v1/changes/:id/undo", (c) => undo(c, deps))
-    .post("/v1/validate", bounded(OPERATOR_BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, applyBody);
-      if (!body.ok) return body.error;
-      const ignoresProviderHeaders = !isAdmin(c.get("roles"));
-      const problems = await mesh.validate(body.value.documents, { ignoresProviderHeaders });
-      return c.json({ problems } satisfies ValidateResponse);
-    })
+    .post("/v1/validate", bounded(OPERATOR_BODY_BYTES_MAX), (c) =>
+      withWorkLimit(c, deps, async (workLimit) => {
+        const body = await readOperatorsBody(c, applyBody);
+        if (!body.ok) return body.error;
+        const ignoresProviderHeaders = !isAdmin(c.get("roles"));
+        const problems = await mesh.validate(body.value.documents, {
+          ignoresProviderHeaders,
+          workLimit,
+        });
+        return c.json({ problems } satisfies ValidateResponse);
+      }),
+    )
     .get("/v1/resources", async (c) => {
       const { kind, namespace, name } = c.req.query();
       const { version, resources } = await store.state();

@@ -246,7 +246,7 @@ async function compareHostClasses({ mesh, hub, clock, store }: PushedMesh): Prom
   if (!made.ok) throw new Error("the stored state has no catalog");
   const [all, some] = [
     await dryCompile(made.value, HOSTS),
-    await dryCompile(made.value, HOSTS, undefined, 0),
+    await dryCompile(made.value, HOSTS, { fewServicesMax: 0 }),
   ];
   expect(some.problems.map(problemKey).sort()).toEqual(all.problems.map(problemKey).sort());
   for (const [host, count] of all.slotCounts)

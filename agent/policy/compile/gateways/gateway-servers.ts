@@ -54,6 +54,9 @@ export interface Server {
   readonly listener?: Listener;
 }
 
+/** A virtual host only refers to its routes, which is cheaper than compiling them. */
+const ROUTE_COPIES_PER_WORK = 10;
+
 export function httpOf(
   servers: readonly Server[],
   workload: LocalWorkload,
@@ -71,6 +74,7 @@ export function httpOf(
         clientNamespace,
       });
       for (const name of namesOf(rule, server, deps.hosts)) {
+        deps.problems.work?.spend(routes.length / ROUTE_COPIES_PER_WORK);
         hosts.add(name, rule.title, routes);
         if (server.spec.tls?.httpsRedirect === true) hosts.redirect(name);
       }

@@ -2,10 +2,12 @@
 // routes of the delegate. As in Istio, the delegate's settings take precedence, and its matches
 // must be within those of the delegating route.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#Delegate
+
 import type { HttpMatchSpec, StringMatchSpec } from "../../../api/networking/http-match.ts";
 import type { HttpRouteSpec, VirtualServiceSpec } from "../../../api/networking/virtual-service.ts";
 import { isExportedTo } from "../../match/exported.ts";
 import type { ProblemList, Rule } from "./rule.ts";
+import type { WorkMeter } from "./work-meter.ts";
 
 type Part = Rule<VirtualServiceSpec>;
 /** A VirtualService with all its delegates inlined. */
@@ -36,6 +38,7 @@ export function withDelegates(
         return [];
       }
       used.add(part);
+      problems.work?.spend(mergeWork(route, part, problems.work));
       return merged(route, part, rule, problems);
     });
     return { ...rule, spec: { ...rule.spec, hosts, ...(routes ? { http: routes } : {}) } };
@@ -44,6 +47,13 @@ export function withDelegates(
     if (!used.has(part))
       problems.warn(part.title, "spec.hosts", "is missing, and no VirtualService delegates here");
   return whole;
+}
+
+/** Each match of the route is combined with each match of the delegate. */
+function mergeWork(route: HttpRouteSpec, { spec }: Part, work: WorkMeter): number {
+  const own = (spec.http ?? []).reduce((sum, { match }) => sum + (match?.length || 1), 0);
+  const root = route.match?.length || 1;
+  return root * (own + work.sizeOf(spec)) + own * work.sizeOf(route);
 }
 
 function merged(

@@ -1,7 +1,9 @@
 // A resource as the compiler sees it, and the list that collects compile errors.
+
 import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
 import type { FailClosedResource } from "../../../api/session/session.ts";
 import type { Problem } from "../../../base/result.ts";
+import type { WorkMeter } from "./work-meter.ts";
 
 export interface Rule<Spec> {
   readonly name: string;
@@ -19,9 +21,15 @@ export interface Rule<Spec> {
  * namespace that it touches.
  */
 export class ProblemList {
+  /** Set only in the server's dry compile. It is here because every step of a compile has the list. */
+  readonly work: WorkMeter | undefined;
   readonly #problems = new Map<string, Problem>();
   readonly #closed: FailClosedResource[] = [];
   #warnings = 0;
+
+  constructor(work?: WorkMeter) {
+    this.work = work;
+  }
 
   error(document: string, path: string, reason: string): void {
     if (this.#problems.size - this.#warnings < PROBLEMS_MAX)

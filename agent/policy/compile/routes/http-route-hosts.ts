@@ -60,6 +60,7 @@ export class HttpRoutes {
           exactness: hostSpecificity(route, name),
         }));
         const key = found.map(({ route, exactness: exact }) => `${exact} ${route.title}`).join();
+        for (const { route } of found) problems.work?.spendOn(route.spec);
         const merges = merged(found, (one) => ranked.get(one) ?? []);
         drafts.add(name, key, rollouts.splitRoutes(merges, at));
       }
@@ -96,6 +97,7 @@ export class HttpRoutes {
   ): HttpRoute[] | undefined {
     const routes = this.#attached.flatMap((one) => one.ofService(index, port));
     if (routes.length === 0) return undefined;
+    for (const route of routes) this.#deps.problems.work?.spendOn(route.spec);
     const at = { port: port.port, clientNamespace, service: cluster };
     const compiled = (some: readonly HttpRouteRule[]): HttpRoute[] =>
       merged(

@@ -238,6 +238,7 @@ export class Routes {
   }
 
   #httpRoutesOf(rule: VirtualService, context: RouteContext): HttpRoute[] {
+    this.#deps.problems.work?.spendOn(rule.spec.http);
     const routes = (rule.spec.http ?? []).flatMap((spec, i) => {
       const matches = httpMatchesAt(spec, rule, context);
       if (matches.length === 0) return [];
@@ -327,6 +328,7 @@ export class Routes {
   }
 
   #tcpRoutesOf(rule: VirtualService, context: RouteContext): TcpRoute[] {
+    this.#deps.problems.work?.spendOn(rule.spec.tcp);
     return (rule.spec.tcp ?? []).flatMap((spec, i) => {
       const matches = tcpMatchesAt(spec, rule, context);
       if (matches.length === 0) return [];
@@ -354,6 +356,7 @@ export class Routes {
   }
 
   #tlsRoutesOf(rule: VirtualService, context: RouteContext): TcpRoute[] {
+    this.#deps.problems.work?.spendOn(rule.spec.tls);
     return (rule.spec.tls ?? []).flatMap((spec, i) => {
       this.#checkSniHosts(rule, spec, `spec.tls[${i}]`);
       const matches = spec.match.filter((match) => isFor(match, rule, context));

@@ -72,6 +72,9 @@ interface ClusterQuery {
 /** The TLS settings that a BackendTLSPolicy gives a Gateway for a port. */
 type Secured = BackendTls & { readonly client: GatewayClient };
 
+/** Finding an existing cluster, in the units of WorkMeter. */
+const LOOKUP_WORK = 0.25;
+
 export class Clusters {
   readonly clusters: Cluster[] = [];
   readonly endpoints: Endpoint[] = [];
@@ -92,6 +95,7 @@ export class Clusters {
    */
   find(query: ClusterQuery): number | undefined {
     const { services, rules, commonNamespace, backendTls } = this.#deps;
+    this.#deps.problems.work?.spend(LOOKUP_WORK);
     const common = services[query.service];
     const service = common && sourceFor(common, query.clientNamespace);
     const port = service?.ports.find(
@@ -551,6 +555,7 @@ export class Clusters {
   }
 
   #slots(key: string): number {
+    this.#deps.problems.work?.spend(1);
     const first = this.#deps.slots.take(key);
     if (first !== undefined) return first;
     this.#deps.problems.error(

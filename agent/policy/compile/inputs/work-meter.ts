@@ -1,0 +1,41 @@
+// Counts the work of the server's dry compile, and aborts it at a limit (ADR 102). Short resources
+// can multiply: hosts times ports times routes. Agents compile without a meter.
+
+/** Compiling this much of a rule's JSON takes about as long as one cluster or endpoint. */
+const CHARS_PER_UNIT = 100;
+
+/** Thrown through the compiler, which has no side effects. The meter's owner catches it. */
+export class WorkExceeded extends Error {}
+
+/** A unit is one cluster, endpoint or short route, and takes 10 to 20 µs. */
+export class WorkMeter {
+  readonly #unitsMax: number;
+  readonly #sizes = new WeakMap<object, number>();
+  #spent = 0;
+
+  constructor(unitsMax: number) {
+    this.#unitsMax = unitsMax;
+  }
+
+  get spent(): number {
+    return this.#spent;
+  }
+
+  /** Call it before the work. Throws WorkExceeded. */
+  spend(units: number): void {
+    this.#spent += units;
+    if (this.#spent > this.#unitsMax) throw new WorkExceeded();
+  }
+
+  /** The units for compiling this part of a resource once. */
+  sizeOf(spec: object): number {
+    const size = this.#sizes.get(spec) ?? JSON.stringify(spec).length / CHARS_PER_UNIT;
+    this.#sizes.set(spec, size);
+    return size;
+  }
+
+  /** Spends sizeOf(spec). */
+  spendOn(spec: object | undefined): void {
+    if (spec !== undefined) this.spend(this.sizeOf(spec));
+  }
+}

@@ -1,0 +1,72 @@
+// The first step of an apply: validates each document by itself, without the mesh's state.
+import { checkResource } from "../../agent/api/parse-resource.ts";
+import { refOf, titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
+
+const DOCUMENTS_PER_APPLY_MAX = 20_000;
+/** Validation stops after this many errors, and lists no more warnings than this. */
+const PROBLEMS_MAX = 1_000;
+const TIME_SLICE_MS = 20;
+
+/**
+ * Validates documents against their schemas. Skipped Kubernetes kinds produce warnings; any other
+ * problem is an error that rejects the whole apply. It yields to the event loop between documents.
+ */
+export async function checkDocuments(
+  values: readonly unknown[],
+  workLimit?: WorkLimit,
+): Promise<{
+  readonly documents: readonly ResourceDocument[];
+  readonly problems: readonly Problem[];
+}> {
+  const problems = new BoundedProblems();
+  const documents = new Map<string, ResourceDocument>();
+  if (values.length > DOCUMENTS_PER_APPLY_MAX) {
+    const reason = `${values.length} documents at once; at most ${DOCUMENTS_PER_APPLY_MAX}`;
+    return { documents: [], problems: [{ path: "", reason, severity: "error" }] };
+  }
+  const yieldIfDue = timeSlices();
+  for (const [i, value] of values.entries()) {
+    await yieldIfDue();
+    if (workLimit?.admitsRegexes(value) === false)
+      return { documents: [], problems: [TOO_MUCH_WORK] };
+    const checked = checkResource(value, `document ${i + 1}`);
+    for (const problem of checked.problems) problems.add(problem);
+    if (problems.isFull) break;
+    if (checked.resource === undefined) continue;
+    const ref = refOf(checked.resource);
+    if (documents.has(ref)) {
+      const document = titleOf(checked.resource);
+      const location = `document ${i + 1}`;
+      const reason = "appears twice in this apply: keep one";
+      problems.add({ document, location, path: "metadata.name", reason, severity: "error" });
+    }
+    documents.set(ref, checked.resource);
+  }
+  return { documents: [...documents.values()], problems: problems.list };
+}
+
+class BoundedProblems {
+  readonly list: Problem[] = [];
+  readonly #counts = { error: 0, warning: 0 };
+
+  get isFull(): boolean {
+    return this.#counts.error >= PROBLEMS_MAX;
+  }
+
+  add(problem: Problem): void {
+    if (this.#counts[problem.severity]++ < PROBLEMS_MAX) this.list.push(problem);
+  }
+}
+
+/** Returns a function that yields to the event loop if it has not done so for TIME_SLICE_MS. */
+function timeSlices(): () => Promise<void> {
+  let startMs = performance.now();
+  return async () => {
+    if (performance.now() - startMs < TIME_SLICE_MS) return;
+    await new Promise((resolve) => setImmediate(resolve));
+    startMs = performance.now();
+  };
+}

@@ -1,0 +1,91 @@
+// Bounds the work that one request of a reader or writer can cause before it is stored (ADR 102).
+// An admin's request has no such limit. The units are those of WorkMeter.
+
+import { kindOf } from "../../agent/api/kinds.ts";
+import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
+import { readWorkload } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { regexSizeIn } from "../../agent/api/schema/regex.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import { WorkExceeded, WorkMeter } from "../../agent/policy/compile/inputs/work-meter.ts";
+
+/** The work that a change may add to the dry compile of the stored mesh. */
+export const WORK_MAX = 200_000;
+const WORK_PER_INSTRUCTION = 0.5;
+/** A stored mesh with less work than this does not justify a second attempt. */
+const STORED_WORK_MIN = WORK_MAX / 10;
+
+export const TOO_MUCH_WORK: Problem = {
+  path: "",
+  reason:
+    "the change is too expensive to check, because it has too many regexes, or its hosts, ports, endpoints and routes multiply: send fewer resources at once, or ask an admin",
+  severity: "error",
+};
+
+/** The limit of one request. */
+export class WorkLimit {
+  /** The most that one step of the request has used, at most WORK_MAX. */
+  spent = 0;
+  #regexUnits = 0;
+
+  /** Call it for each document before its schema runs. False once their regexes exceed the limit. */
+  admitsRegexes(document: unknown): boolean {
+    this.#regexUnits += regexSizeIn(document) * WORK_PER_INSTRUCTION;
+    this.#record(this.#regexUnits);
+    return this.#regexUnits <= WORK_MAX;
+  }
+
+  /** False if the endpoints of these changed documents alone exceed the limit. */
+  admits(documents: readonly ResourceDocument[]): boolean {
+    const units = documents.reduce((sum, one) => sum + endpointCountOf(one), 0);
+    this.#record(units);
+    return units <= WORK_MAX;
+  }
+
+  /**
+   * Runs `compile` within WORK_MAX plus the work of `compileStored`, which is measured only if
+   * needed. Returns undefined if it exceeds that.
+   */
+  async run<T>(
+    compile: (meter: WorkMeter) => Promise<T>,
+    compileStored: (meter: WorkMeter) => Promise<unknown>,
+  ): Promise<T | undefined> {
+    const first = await this.#attempt(compile, WORK_MAX);
+    if (first !== undefined) return first;
+    const stored = new WorkMeter(Number.POSITIVE_INFINITY);
+    await compileStored(stored);
+    if (stored.spent < STORED_WORK_MIN) return undefined;
+    return this.#attempt(compile, WORK_MAX + stored.spent);
+  }
+
+  async #attempt<T>(
+    compile: (meter: WorkMeter) => Promise<T>,
+    unitsMax: number,
+  ): Promise<T | undefined> {
+    const meter = new WorkMeter(unitsMax);
+    try {
+      return await compile(meter);
+    } catch (error) {
+      if (error instanceof WorkExceeded) return undefined;
+      throw error;
+    } finally {
+      this.#record(meter.spent);
+    }
+  }
+
+  #record(units: number): void {
+    this.spent = Math.min(WORK_MAX, Math.max(this.spent, units));
+  }
+}
+
+/** The catalog expands these products before the compiler and its meter run. */
+function endpointCountOf(document: ResourceDocument): number {
+  if (kindOf(document) === "Workload") {
+    const { hosts, services = [] } = readWorkload(document);
+    const ports = services.reduce((sum, service) => sum + service.ports.length, 0);
+    return Math.max(1, hosts?.length ?? 0) * ports;
+  }
+  if (kindOf(document) !== "ServiceEntry") return 0;
+  const { hosts, ports = [], endpoints = [] } = document.spec as ServiceEntrySpec;
+  return hosts.length * Math.max(1, ports.length) * (1 + Math.max(1, endpoints.length));
+}
