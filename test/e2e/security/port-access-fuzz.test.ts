@@ -4,9 +4,7 @@
 // between the hosts must contain no marker in plaintext. A failure prints its seed; rerun it with
 // SEED.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { type ChildProcess, spawn } from "node:child_process";
-import { readFileSync } from "node:fs";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import {
   CALLER_KINDS,
   type Caller,
@@ -14,6 +12,7 @@ import {
   PORT_KINDS,
   PortAccessLab,
 } from "../support/port-access.ts";
+import { WireCapture } from "../support/wire-capture.ts";
 
 const SECONDS = Number(
   process.env["PORT_FUZZ_SECONDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 40 : 10),
@@ -37,26 +36,6 @@ function randomFrom(seed: number): (below: number) => number {
     mixed = (mixed + Math.imul(mixed ^ (mixed >>> 7), 61 | mixed)) ^ mixed;
     return ((mixed ^ (mixed >>> 14)) >>> 0) % below;
   };
-}
-
-/** Captures every packet between hosts a and b as it crosses host c. */
-class Wire {
-  readonly #child: ChildProcess;
-  readonly #file: string;
-  constructor(directory: string, namespace: string) {
-    this.#file = `${directory}/wire`;
-    const args = `tcpdump -i any -B 65536 -p -n -s 0 -U -Z root -w ${this.#file}.pcap \\(host ${ADDRESS.a} and host ${ADDRESS.b}\\) or \\(host ${ADDRESS6.a} and host ${ADDRESS6.b}\\)`;
-    const command = `exec ip netns exec ${namespace} ${args} 2>${this.#file}.log`;
-    this.#child = spawn("sh", ["-c", command], { stdio: "ignore" });
-  }
-
-  async stop(): Promise<string> {
-    const ended = new Promise<void>((resolve) => this.#child.once("exit", () => resolve()));
-    this.#child.kill("SIGINT");
-    await ended;
-    expect(readFileSync(`${this.#file}.log`, "utf8")).toContain("0 packets dropped by kernel");
-    return readFileSync(`${this.#file}.pcap`, "latin1");
-  }
 }
 
 const untilGuardedBy = (table: string): Promise<boolean> =>
@@ -101,7 +80,7 @@ const events: Readonly<Record<string, () => Promise<unknown>>> = {
 describe.skipIf(!can)("port access under random faults", () => {
   test("only the allowed workload reaches the app, and nothing crosses the wire in plaintext", async () => {
     const random = randomFrom(SEED);
-    const wire = new Wire(lab.mesh.hosts.directory, lab.mesh.hosts.namespaceOf("c"));
+    const wire = await WireCapture.start(lab.mesh.hosts);
     const until = performance.now() + SECONDS * 1_000;
     const happened: string[] = [];
     const served = new Map<Caller, number>();

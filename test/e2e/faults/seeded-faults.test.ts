@@ -1,0 +1,114 @@
+// Runs HTTP/1.1, HTTP/2, gRPC and TCP with checksums through real agents, under seeded faults
+// (schedule.ts). FAULT_SEEDS sets the number of seeds (2 in the full tier), and SEED the first.
+// A seed repeats its schedule, but not the kernel's timing. FAULT_LOGS names a directory that
+// keeps the logs of a failed seed.
+import { expect } from "bun:test";
+import { cpSync, mkdirSync, readdirSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fullTierTest } from "../../support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { WireCapture } from "../support/wire-capture.ts";
+import { type CallRecord, PROTOCOLS } from "./checksums.ts";
+import { FaultLab, type Target } from "./fault-lab.ts";
+import { inject, scheduleOf } from "./schedule.ts";
+
+const FIRST_SEED = Number(process.env["SEED"] ?? 1);
+const SEEDS = Number(process.env["FAULT_SEEDS"] ?? 2);
+const FAULTS_PER_TARGET = 8;
+const RECOVERY_MAX_MS = 60_000;
+/** The mesh has recovered once each lane has passed this many calls in a row, over two connections. */
+const PASSES_IN_A_ROW = 50;
+const test = fullTierTest(
+  process.env["IRONMESH_TIER"] === "full" && (await canRun("seeded faults")),
+);
+
+const lanesOf = (lab: FaultLab) => [
+  ...Map.groupBy(lab.callsOf("allowed"), ({ lane }) => lane).values(),
+];
+
+/** Whether every lane's latest calls began after `sinceMs` and passed, and both instances served some. */
+function isHealthy(lab: FaultLab, sinceMs: number): boolean {
+  const latest = lanesOf(lab).flatMap((calls) => calls.slice(-PASSES_IN_A_ROW));
+  const isGood = ({ outcome, startedMs }: CallRecord) =>
+    outcome === "passed" && startedMs > sinceMs;
+  const byName = latest.filter(({ lane }) => lane.endsWith("sums"));
+  return (
+    latest.length === PASSES_IN_A_ROW * PROTOCOLS.length * FaultLab.TARGETS.length &&
+    latest.every(isGood) &&
+    new Set(byName.map(({ by }) => by)).size === 2
+  );
+}
+
+/** Resolves to the start of the last failed call, or to 0. */
+async function untilHealthy(lab: FaultLab, what: string): Promise<number> {
+  const sinceMs = Date.now();
+  const poll = async () => isHealthy(lab, sinceMs) || (await sleep(1_000, false));
+  await eventually(what, poll, RECOVERY_MAX_MS / 2).catch((cause: unknown) => {
+    const failures = lanesOf(lab).flatMap(
+      (calls) => calls.slice(-PASSES_IN_A_ROW).findLast(({ reason }) => reason) ?? [],
+    );
+    throw new Error([`${cause}`, ...failures.map((call) => JSON.stringify(call))].join("\n"));
+  });
+  return lab.callsOf("allowed").findLast(({ outcome }) => outcome !== "passed")?.startedMs ?? 0;
+}
+
+async function runSeed(lab: FaultLab, seed: number, history: string[]): Promise<void> {
+  const wire = await WireCapture.start(lab.mesh.hosts);
+  await lab.startClient("allowed", 100, FaultLab.TARGETS);
+  await lab.startClient("guest", 500, FaultLab.TARGETS);
+  await lab.startClient("stranger", 500, [ADDRESS.a, ADDRESS.b]);
+  await untilHealthy(lab, "all calls pass before the first fault");
+  const sequences = Object.entries(scheduleOf(seed, FAULTS_PER_TARGET));
+  const outcomes = await Promise.allSettled(
+    sequences.map(async ([target, faults]) => {
+      for (const fault of faults) {
+        await sleep(fault.afterMs);
+        history.push(`${new Date().toISOString()} ${target}: ${fault.name} (${fault.forMs} ms)`);
+        await inject(lab, target as Target, fault);
+      }
+    }),
+  );
+  for (const outcome of outcomes) if (outcome.status === "rejected") throw outcome.reason;
+  const endedMs = Date.now();
+  const recoveryMs = Math.max(0, (await untilHealthy(lab, "all calls pass again")) - endedMs);
+  const packets = await wire.stop();
+
+  const [calls, runs] = [lab.callsOf("allowed"), lab.runs];
+  const failed = calls.filter(({ outcome }) => outcome === "failed").length;
+  console.log(
+    `seed ${seed}: ${calls.length} calls, ${failed} failed, the last one ${recoveryMs} ms after the faults`,
+  );
+  expect({
+    wrongResponses: calls.filter(({ outcome }) => outcome === "wrong").slice(0, 5),
+    runTwice: [...Map.groupBy(runs, (id) => id)].flatMap(([id, all]) => (all.length > 1 ? id : [])),
+    deniedButRun: runs.filter((id) => !id.startsWith("secret-allowed-")).slice(0, 5),
+    plaintext: [...new Set(packets.match(/secret-[a-z]+-\d+/g))].slice(0, 5),
+  }).toEqual({ wrongResponses: [], runTwice: [], deniedButRun: [], plaintext: [] });
+  expect(recoveryMs).toBeLessThan(RECOVERY_MAX_MS);
+  // The test saw what it checks: failures, denials and traffic on the wire.
+  const denials = (["guest", "stranger"] as const).map((name) => lab.callsOf(name).length);
+  expect(Math.min(failed, ...denials, packets.length - 1_000_000)).toBeGreaterThan(0);
+}
+
+function keepLogs(lab: FaultLab, seed: number): void {
+  const [from, to] = [lab.mesh.hosts.directory, process.env["FAULT_LOGS"]];
+  if (to === undefined) return;
+  mkdirSync(`${to}/${seed}`, { recursive: true });
+  for (const file of readdirSync(from))
+    if (/\.(log|pcap)$/.test(file)) cpSync(`${from}/${file}`, `${to}/${seed}/${file}`);
+}
+
+for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++)
+  test(`no wrong response, repeated POST, plaintext or denied call under faults, and all calls pass afterwards (SEED=${seed})`, async () => {
+    const lab = await FaultLab.up(seed % 2 === 0 ? "nft" : "iptables");
+    const history: string[] = [];
+    try {
+      await runSeed(lab, seed, history);
+    } catch (cause) {
+      console.error(history.join("\n"));
+      keepLogs(lab, seed);
+      throw cause;
+    } finally {
+      await lab.down();
+    }
+  }, 600_000);
