@@ -152,11 +152,13 @@ export class FaultLab {
     await eventually(`${name} exits after ${signal}`, () => !isRunning(pid));
   }
 
+  /** An agent that waits for a server, because it has lost its snapshot, may refuse to upgrade. */
   async upgrade(host: Member): Promise<void> {
-    await this.mesh.untilServing(host);
+    const status = () => eventually(`agent ${host} responds`, () => this.mesh.status(host));
+    const { version } = await status();
     const { code, stderr } = await this.mesh.upgrade(host);
-    if (code !== 0) throw new Error(`the upgrade of ${host} failed: ${stderr}`);
-    this.#pids.set(host, (await this.mesh.untilServing(host)).pid);
+    if (code !== 0 && version !== undefined) throw new Error(`upgrade of ${host}: ${stderr}`);
+    this.#pids.set(host, (await status()).pid);
   }
 
   /** Runs a shell script as root. */
