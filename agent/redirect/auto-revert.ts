@@ -58,15 +58,24 @@ export class RedirectCommand {
     if (verb === "watchdog") return await this.#watch();
     if (verb === "confirm") return this.#confirm();
     if (verb === "undo") return await this.#undoNow();
-    if (verb === "apply") return await this.#locked(() => this.#apply());
+    if (verb === "apply")
+      return await withRedirectLock(
+        guardOwnerConfigOf(this.#settings),
+        () => this.#apply(),
+        failed,
+      );
     if (verb === "remove") return await this.#locked(() => this.#remove());
     if (verb === "status" && isWithheld(this.#stateDir))
       return { is: "differences", lines: [WITHHELD] };
     return await runRedirect(verb, optionsInForce(this.#stateDir, this.#settings), this.#deps);
   }
 
+  /** A hung process must not keep the operator from removing, undoing or confirming a change. */
   #locked(change: () => Promise<RedirectOutcome>): Promise<RedirectOutcome> {
-    return withRedirectLock(guardOwnerConfigOf(this.#settings), change);
+    return withRedirectLock(guardOwnerConfigOf(this.#settings), change, async (reason) => {
+      const outcome = await change();
+      return outcome.is === "done" ? { ...outcome, text: `${outcome.text}; ${reason}` } : outcome;
+    });
   }
 
   get #pending(): UndoRecord | undefined {

@@ -1,12 +1,12 @@
 // A lock that lets only one process change the host's redirect: the agent, its successor or
 // `meshctl redirect`. Otherwise an agent that repairs the rules could restore them while `meshctl
-// redirect remove` deletes them.
+// redirect remove` deletes them. No process installs a new plan without the lock. Only a way back
+// (remove, undo) may overrule a process that hangs.
 import { dirname } from "node:path";
 import { errnoReader, mapArena } from "../os/sys/ffi.ts";
 import { EAGAIN, LOCK_EX, LOCK_NB, openLibc, SOCK_FLAGS } from "../os/sys/libc.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 
-/** A hung process must not keep the operator from removing the redirect. */
 const WAITS_MAX_MS = 10_000;
 const RETRY_MS = 10;
 
@@ -14,23 +14,29 @@ const openNative = () => ({ libc: openLibc(), errno: errnoReader(), arena: mapAr
 let native: ReturnType<typeof openNative> | undefined;
 
 /**
- * Runs `change` under the lock, or without it after 10 s. Do not nest calls: the inner one would
- * wait for the outer one.
+ * Runs `change` under the lock. If another process holds it for `waitMs`, `onBusy` runs instead,
+ * with a message for the operator. Do not nest calls: the inner one would wait for the outer one.
  */
 export async function withRedirectLock<T>(
   guardOwner: GuardOwnerConfig,
   change: () => Promise<T>,
+  onBusy: (reason: string) => T | Promise<T>,
+  waitMs = WAITS_MAX_MS,
 ): Promise<T> {
   native ??= openNative();
   const { libc, errno } = native;
-  const fd = openDirectory(dirname(guardOwner.path), native);
+  const directory = dirname(guardOwner.path);
+  const fd = openDirectory(directory, native);
   const startMs = performance.now();
-  // Any other error means that the file system has no locks.
-  while (fd >= 0 && libc.flock(fd, LOCK_EX | LOCK_NB) !== 0 && errno() === EAGAIN) {
-    if (performance.now() - startMs > WAITS_MAX_MS) break;
-    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
-  }
   try {
+    // Any other error means that the file system has no locks.
+    while (fd >= 0 && libc.flock(fd, LOCK_EX | LOCK_NB) !== 0 && errno() === EAGAIN) {
+      if (performance.now() - startMs > waitMs)
+        return await onBusy(
+          `another process is changing the redirect and has not finished: if it hangs, end it (\`lslocks\` shows the process that locks ${directory})`,
+        );
+      await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+    }
     return await change();
   } finally {
     if (fd >= 0) libc.close(fd); // releases the lock, as does the exit of the process

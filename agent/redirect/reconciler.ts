@@ -4,7 +4,7 @@
 import { dirname } from "node:path";
 import type { Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
-import { ok, type Result } from "../base/result.ts";
+import { err, ok, type Result } from "../base/result.ts";
 import { Serial } from "../base/serial.ts";
 import type { StateFiles } from "../io/state-files.ts";
 import type { Runner } from "../os/process/exec.ts";
@@ -207,9 +207,15 @@ export class RedirectReconciler {
     this.#addresses = addresses;
     const { families } = this.#applied.rules;
     this.#queue.enqueue(() =>
-      withRedirectLock(this.#guardOwner, async () => {
-        if (!this.isRemoved) await routeDevices(families, this.#runner);
-      }),
+      withRedirectLock(
+        this.#guardOwner,
+        async () => {
+          if (!this.isRemoved) await routeDevices(families, this.#runner);
+        },
+        () => {
+          this.#addresses = ""; // the next change of the host tries again
+        },
+      ),
     );
   }
 
@@ -367,8 +373,10 @@ export class RedirectReconciler {
     const able = await this.#restrictToSupported(resolved.input);
     const plan = PlannedRedirect.of(able.input, snapshot, resolved.input.workloads);
     if (!plan.ok) return plan;
-    const done = await withRedirectLock(this.#guardOwner, () =>
-      this.#change(plan.value, before, `${snapshot.epoch}.${snapshot.version}`),
+    const done = await withRedirectLock(
+      this.#guardOwner,
+      () => this.#change(plan.value, before, `${snapshot.epoch}.${snapshot.version}`),
+      err,
     );
     if (!done.ok) return done;
     if (this.#applied === plan.value) storeOptions(this.#deps.files, settings);

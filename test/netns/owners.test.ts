@@ -6,6 +6,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, rmdirSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { SILENT_LOG } from "../../agent/base/log.ts";
+import { err } from "../../agent/base/result.ts";
 import { cgroupRoot, readSlice } from "../../agent/os/host/slice.ts";
 import type { LocalWorkload, ProcessSelector } from "../../agent/policy/local-workload.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
@@ -233,11 +234,12 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
 
   test("`redirect remove` is undone by the next config version, but not by a queued repair or host change", async () => {
     const rules = async (): Promise<boolean> => /ironmesh/i.test(await lab.dump());
-    await withRedirectLock(lab.guard, async () => {
+    const remove = () => {
       reconciler.stop();
       reconciler.resume(); // compares all rules as soon as it gets the lock
-      expect((await removeGuarded(lab.guard, lab.runner)).ok).toBe(true);
-    });
+      return removeGuarded(lab.guard, lab.runner);
+    };
+    expect((await withRedirectLock(lab.guard, remove, err)).ok).toBe(true);
     expect(await reconciler.apply(snapshot)).toEqual({ ok: true, value: undefined });
     expect([reconciler.isRemoved, await rules()]).toEqual([true, false]);
     // The plan is unchanged, but none of its rules exist.

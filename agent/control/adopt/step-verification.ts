@@ -4,6 +4,7 @@
 // The host disarms before it reports `confirmed`, and the server commits a step only on that
 // report. The server therefore never commits a step that the host has undone.
 import { undoAfterMs } from "../../api/session/adoption.ts";
+import { err } from "../../base/result.ts";
 import { uidOf } from "../../os/host/host-facts.ts";
 import { listListening } from "../../os/host/listening.ts";
 import { hostRunner } from "../../os/process/exec.ts";
@@ -123,8 +124,10 @@ export class StepVerification {
       if (old.kind === "step" && isPending(old)) transition(old, "undone");
     const order = { back: ruleOptionsOf(settings), pid: process.pid };
     const withinMs = undoAfterMs(this.#run.step);
-    const armed = await withRedirectLock(guardOwnerConfigOf(settings), () =>
-      arm({ stateDir, uid: settings.agentUid, kind: "step", order, withinMs }, hostRunner()),
+    const armed = await withRedirectLock(
+      guardOwnerConfigOf(settings),
+      () => arm({ stateDir, uid: settings.agentUid, kind: "step", order, withinMs }, hostRunner()),
+      err,
     );
     if (!armed.ok) throw new StepFailed([armed.error]);
     this.#record = armed.value;
