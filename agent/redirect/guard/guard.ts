@@ -243,8 +243,9 @@ async function reconcileOwned(
   let sent = "";
   for (let left = commands; left.length > 0; ) {
     // If the owner process had to be replaced, its table is gone, so more commands are needed than
-    // at first.
-    if (left.join() !== sent) {
+    // at first. But a table that it is still building must not be deleted again.
+    const isBuilding = sent.includes("flags owner") && left[0]?.startsWith("delete table") === true;
+    if (left.join() !== sent && !isBuilding) {
       const done = await sendToGuardOwner(guardOwner, left, runner);
       if (!done.ok) return done;
       sent = left.join();
