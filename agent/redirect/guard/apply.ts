@@ -92,9 +92,21 @@ async function guardRedirected(
   plan: RedirectPlan,
   host: Host,
 ): Promise<Result<GuardResult, string>> {
-  host.conntrack?.deleteUnreplied(isGuarded(plan));
+  await settleHandshakes(plan, host);
   const older = isByIptables(plan) ? ok(NO_OLDER) : await olderForPlan(plan, host);
   return older.ok ? await applyGuard(plan, older.value, host.guardOwner, host.runner) : older;
+}
+
+/** Longer than the round trip to most distant sites. */
+const HANDSHAKE_MS = 300;
+
+/**
+ * Deletes the entries of SYNs that left before the redirect and have no reply yet. A reply may
+ * still be on its way. Its connection must be open before the older ones are listed.
+ */
+async function settleHandshakes(plan: RedirectPlan, { conntrack }: Host): Promise<void> {
+  if ((conntrack?.deleteUnreplied(isGuarded(plan)) ?? 0) > 0)
+    await new Promise((resolve) => setTimeout(resolve, HANDSHAKE_MS));
 }
 
 /**
@@ -127,7 +139,7 @@ async function updateGuarded(
   if (!narrowed.ok) return narrowed;
   const redirected = await updateEndpoints(plan.backend, { add, remove }, runner);
   if (!redirected.ok) return redirected;
-  if (add.length > 0) host.conntrack?.deleteUnreplied(isGuarded(plan));
+  if (add.length > 0) await settleHandshakes(plan, host);
   const older = isByIptables(plan) ? ok(NO_OLDER) : await olderForEndpoints(add, plan.guard, host);
   if (!older.ok) return older;
   const guarded = await guardEndpoints(add, older.value, guardOwner, runner);

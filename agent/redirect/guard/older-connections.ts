@@ -43,6 +43,7 @@ function endsOfElement(element: string): ConnectionEnds {
   };
 }
 
+const TABLES = [GUARD_TABLE.owned, GUARD_TABLE.copy];
 const SETS = ["older_ip", "older_ip6"];
 /** Above this length, ended connections are removed before new ones are added. */
 const PRUNE_ABOVE = 1_024;
@@ -52,12 +53,11 @@ const FILTER_TERMS_MAX = 100;
 /** Reads the list from the kernel. */
 export async function readOlder(runner: Runner): Promise<Result<ReadonlySet<string>, string>> {
   const elements = new Set<string>();
-  for (const table of [GUARD_TABLE.owned, GUARD_TABLE.copy])
-    for (const name of SETS) {
-      const set = withMessage(await readSet(runner, table, name));
-      if (!set.ok) return set;
-      for (const element of set.value) elements.add(element);
-    }
+  const reads = TABLES.flatMap((table) => SETS.map((name) => readSet(runner, table, name)));
+  for (const set of await Promise.all(reads)) {
+    if (!set.ok) return withMessage(set);
+    for (const element of set.value) elements.add(element);
+  }
   return ok(elements);
 }
 
@@ -67,8 +67,7 @@ export async function olderForPlan(
   deps: OlderDeps,
 ): Promise<Result<OlderChange, string>> {
   const views: TableView[] = [];
-  for (const table of [GUARD_TABLE.owned, GUARD_TABLE.copy]) {
-    const view = await readTable(deps.runner, table);
+  for (const view of await Promise.all(TABLES.map((table) => readTable(deps.runner, table)))) {
     if (!view.ok && view.error.code !== "not_installed") return withMessage(view);
     if (view.ok && view.value !== undefined) views.push(view.value);
   }
