@@ -87,6 +87,7 @@ test("connections to guarded destinations without an end at the agent are lost, 
     line("10.0.0.1:50004", "10.0.0.9:8080", 1000),
     line("10.0.0.1:50005", "240.240.0.7:80", 1000),
     line("[fd00::1]:50006", "[2001:2::7]:80", 1000),
+    line("10.0.0.1:8080", "240.240.255.254:50008", 1000),
     line("127.0.0.1:50007", "127.0.0.2:8080", 1000),
   ];
   expect(briefly(find([], ...lines))).toEqual({

@@ -13,6 +13,7 @@ import { isLoopback } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { ConntrackSocket, End, TrackedConnection } from "../../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../../os/process/exec.ts";
+import { RESERVED_CALLER } from "../../os/sys/marks.ts";
 import type { RedirectedCall, ReportedCalls } from "../../os/tcp/original-destinations.ts";
 import { addressBlocks } from "../../policy/match/address-block.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
@@ -126,6 +127,9 @@ function guardedBy({ guard, endpoints }: GuardedPlan, own: readonly string[]) {
   const isOwn = (address: string): boolean => isLoopback(address) || own.includes(address);
   return ({ to }: Caller): boolean =>
     !conflicts.has(keyOf(to)) &&
+    // An app's socket for a connection from the agent may have this peer.
+    to.address !== RESERVED_CALLER.ip &&
+    to.address !== RESERVED_CALLER.ip6 &&
     (guarded.has(keyOf(to)) ||
       virtual.has(to.address) ||
       (guard.tcpPorts.includes(to.port) && isOwn(to.address)));

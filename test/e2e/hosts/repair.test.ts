@@ -133,42 +133,59 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       expect(await replies()).toEqual(["HTTP/1.1", "GET"]);
     });
 
-    test("a client that writes long after the agent closed its connection is reset, and sends no plaintext", async () => {
-      const onA = async (command: string) =>
-        (await lab.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 })).stdout;
-      const timeouts = (seconds: number) =>
-        onA(
-          `sysctl -w net.ipv4.tcp_fin_timeout=${seconds} net.netfilter.nf_conntrack_tcp_timeout_close_wait=${seconds}`,
-        );
-      await timeouts(1);
-      const from = await client.run(
-        (kit, host, port) =>
-          new Promise<number | undefined>((resolve) => {
-            const socket = kit.connect({ host, port, allowHalfOpen: true }).resume();
-            kit.sockets.set("pooled", socket);
-            socket.on("error", () => {}).on("end", () => resolve(socket.localPort));
-            socket.write("GET /word-client-http-1. HTTP/1.0\r\nhost: vault\r\n\r\n");
-          }),
-        ADDRESS.b,
-        APP_PORTS.http,
-      );
-      const left = `ss -Htna dport = :${from}; conntrack -L -p tcp --sport ${from}`;
-      await eventually(
-        "the agent's socket and the conntrack entry expire",
-        async () => !(await onA(left)),
-      );
-      await timeouts(60);
-      // Host c sees every packet between the other two.
-      const counter = `table bridge wire { chain crossing { type filter hook forward priority 0; tcp sport ${from} tcp flags & psh != 0 counter; }; }`;
-      const onC = (command: string) => lab.mesh.hosts.run("c", ["nft", command], { uid: 0 });
-      expect((await onC(counter)).stderr).toBe("");
-      await client.run((kit) => void kit.sockets.get("pooled")?.write("a secret"));
+    test("an idle client is reset if the agent resets its connection after a conntrack flush", async () => {
+      const from = 40_001;
+      const on = (host: "a" | "b", command: string) =>
+        lab.mesh.hosts.run(host, ["sh", "-c", command], { uid: 0 });
+      expect(
+        await talkTo(client, { host: ADDRESS.b, port: BACKEND.echo, from }, "waiting", "one"),
+      ).toBe("one");
+      await on("a", "conntrack -F");
+      await on("b", `ss -K state established sport = :${BACKEND.echo}`);
       await eventually(
         "the client's socket is reset",
-        async () => !(await onA(`ss -Htna sport = :${from}`)),
+        async () => (await on("a", `ss -Htn state established sport = :${from}`)).stdout === "",
       );
-      expect((await onC("list table bridge wire")).stdout).toContain("counter packets 0 ");
     });
+
+    for (const dialled of ["an endpoint", "a virtual IP"])
+      test(`a client that writes long after the agent closed its connection to ${dialled} is reset, and sends no plaintext`, async () => {
+        const onA = async (command: string) =>
+          (await lab.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 })).stdout;
+        const timeouts = (seconds: number) =>
+          onA(
+            `sysctl -w net.ipv4.tcp_fin_timeout=${seconds} net.netfilter.nf_conntrack_tcp_timeout_close_wait=${seconds}`,
+          );
+        await timeouts(1);
+        const from = await client.run(
+          (kit, host, port) =>
+            new Promise<number | undefined>((resolve) => {
+              const socket = kit.connect({ host, port, allowHalfOpen: true }).resume();
+              kit.sockets.set("pooled", socket);
+              socket.on("error", () => {}).on("end", () => resolve(socket.localPort));
+              socket.write("GET /word-client-http-1. HTTP/1.0\r\nhost: vault\r\n\r\n");
+            }),
+          dialled === "an endpoint" ? ADDRESS.b : (await lab.mesh.vipOf("vault.default.mesh")).vip4,
+          APP_PORTS.http,
+        );
+        const left = `ss -Htna dport = :${from}; conntrack -L -p tcp --sport ${from}`;
+        await eventually(
+          "the agent's socket and the conntrack entry expire",
+          async () => !(await onA(left)),
+        );
+        await timeouts(60);
+        // Host c sees every packet between the other two.
+        const counter = `table bridge wire { chain crossing { type filter hook forward priority 0; tcp sport ${from} tcp flags & psh != 0 counter; }; }`;
+        const onC = (command: string) => lab.mesh.hosts.run("c", ["nft", command], { uid: 0 });
+        expect((await onC(counter)).stderr).toBe("");
+        await client.run((kit) => void kit.sockets.get("pooled")?.write("a secret"));
+        await eventually(
+          "the client's socket is reset",
+          async () => !(await onA(`ss -Htna sport = :${from}`)),
+        );
+        expect((await onC("list table bridge wire")).stdout).toContain("counter packets 0 ");
+        await onC("delete table bridge wire");
+      });
 
     test("a plaintext connection that predates the redirect and conntrack survives", async () => {
       const onA = (command: string) => lab.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 });
