@@ -88,6 +88,7 @@ function underDeno(deno: string): void {
       [
         "is resumed, and both ends see the same identities",
         "is not resumed after either end's trust bundle or the server's certificate changed",
+        "is rejected once an intermediate of the session has expired",
       ],
     );
   });

@@ -249,6 +249,22 @@ test("an expired client certificate is refused", async () => {
   expect(await refusedBy((s) => dial(s.port, old))).toEqual(["expired"]);
 });
 
+async function leafOfIntermediate(expiresInMs: number): Promise<TestLeaf> {
+  const issuer = await testIntermediate(root, expiresInMs);
+  const leaf = await testLeaf(issuer, [A]);
+  return { ...leaf, certificates: [...leaf.certificates, issuer.pem] };
+}
+
+test("a connection expires with the first certificate in its peer's chain", async () => {
+  const server = serve();
+  const { stream } = await dial(server.port, await leafOfIntermediate(600_000));
+  const tensOfMinutesLeft = [server.accepted[0], stream].map((one) =>
+    Math.ceil((one?.peerExpiry?.leftMs ?? 0) / 600_000),
+  );
+  expect(tensOfMinutesLeft).toEqual([1, 6]);
+  server.stop();
+});
+
 test("a client certificate of our CA without a SPIFFE ID is refused", async () => {
   const withoutId = await testLeaf(root, []);
   expect(
@@ -419,18 +435,13 @@ describe("a second connection to the same target", () => {
     server.stop();
   });
 
-  test("is rejected once an intermediate has expired, which also ends the first connection's validity", async () => {
+  test("is rejected once an intermediate of the session has expired", async () => {
     const server = serve();
-    const issuer = await testIntermediate(root, 60_000);
-    const leaf = await testLeaf(issuer, [A]);
-    const mesh = client({ ...leaf, certificates: [...leaf.certificates, issuer.pem] });
-    const { stream } = await dialBy(mesh, server.port, { as: A });
-    const areExpired = () => [server.accepted[0], stream].map((one) => one?.peerExpiry?.isExpired);
-    expect(areExpired()).toEqual([false, false]);
+    const mesh = client(await leafOfIntermediate(60_000));
+    await dialBy(mesh, server.port, { as: A });
     const { wallMs } = loop;
     loop.wallMs = () => Date.now() + 60_000;
     try {
-      expect(areExpired()).toEqual([true, false]);
       await dialBy(mesh, server.port, { as: A });
       await until(() => server.refused.length > 0);
     } finally {
