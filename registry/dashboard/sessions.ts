@@ -2,12 +2,14 @@
 // an HttpOnly cookie, and the table has its hash. A session ends on expiry, with the operator's
 // token, or when the server stops. OpenID Connect sessions live in the store instead
 // (registry/auth/session-store.ts), so all servers share them.
+
 import { createHash } from "node:crypto";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { isExpired } from "../auth/operator-token.ts";
 import type { SessionStore } from "../auth/session-store.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
+import { setQueryOwner } from "../peers/query-owner.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
 
 export const SESSION_LIFETIME_MS = 12 * 3_600_000;
@@ -77,7 +79,12 @@ export class OperatorSessions {
    * operator's token is no longer valid.
    */
   async find(secret: string | undefined): Promise<FoundSession | undefined> {
-    if (secret === undefined) return undefined;
+    const session = secret === undefined ? undefined : await this.#find(secret);
+    if (session !== undefined) setQueryOwner(session.operator);
+    return session;
+  }
+
+  async #find(secret: string): Promise<FoundSession | undefined> {
     const hash = hashOfSecret(secret);
     const entry = this.#sessions.get(hash);
     if (entry === undefined) return this.#findOidcSession(secret);

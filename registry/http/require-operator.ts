@@ -1,5 +1,6 @@
 // Authentication and authorization middleware for the operator API. The token is checked again
 // after the body arrives, or a slow sender could act with a token that was revoked meanwhile.
+
 import type { Context } from "hono";
 import { createMiddleware } from "hono/factory";
 import type * as z from "zod";
@@ -11,6 +12,7 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../auth/operator-token.ts";
 import type { SessionRefusal, SessionStore } from "../auth/session-store.ts";
 import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
+import { setQueryOwner } from "../peers/query-owner.ts";
 import type { Store } from "../store/store.ts";
 import { readBody, refuse, tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
@@ -91,6 +93,7 @@ async function admit(
     deps.log.warn("request denied: the operator lacks the role", { operator, need, method, path });
     return refuseRoles(c, operator, roles, need);
   }
+  setQueryOwner(operator);
   c.set("operator", operator);
   c.set("roles", roles);
   c.set("self", found.value);

@@ -1,10 +1,13 @@
 // Queries the mesh's other config servers for host status and traffic figures (ADR 94). Each
 // reports only on its own agents. Responses are cached for a few seconds. With a single server,
 // nothing is sent and no timer runs.
+
 import * as z from "zod";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import { DynamicQuota } from "../../agent/base/dynamic-quota.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import { queryOwner } from "./query-owner.ts";
 
 /** A dead or hung server delays a reader by this much. */
 export const SHARE_DEADLINE_MS = 1_000;
@@ -15,10 +18,12 @@ export const SHARE_DEADLINE_MS = 1_000;
 export const AGENTS_WITHIN_MS = SHARE_DEADLINE_MS / 2;
 export const SHARE_FRESH_MS = 4_000;
 /**
- * Limit on distinct queries within SHARE_FRESH_MS. It bounds the cache, and the load that readers
- * can put on another server.
+ * Limit on one reader's distinct queries within SHARE_FRESH_MS. It bounds the cache, and the load
+ * that readers can put on another server.
  */
 export const QUERIES_MAX = 32;
+/** For all readers together. Each may take as many as are still free (DynamicQuota). */
+const ALL_QUERIES_MAX = 2 * (QUERIES_MAX - 1);
 /** Size limit of the list in one response. The client accepts 4 MiB. */
 const SHARE_BYTES_MAX = 3_500_000;
 /**
@@ -84,6 +89,7 @@ const ITSELF = "its URL points to this server";
 export class OtherServers {
   readonly #deps: OtherServersDeps;
   readonly #cache = new Map<string, Promise<Shares<unknown>>>();
+  readonly #quota = new DynamicQuota(ALL_QUERIES_MAX);
   /** By server id, in the order of their last responses. */
   readonly #lastSeen = new Map<string, { readonly url: string; readonly atMs: number }>();
   /** The URL that last worked, by the server's list of URLs. */
@@ -129,7 +135,8 @@ export class OtherServers {
     const key = JSON.stringify([query.topic, query.body, servers]);
     const known = this.#cache.get(key);
     if (known !== undefined) return known as Promise<Shares<T>>;
-    if (this.#cache.size >= QUERIES_MAX && query.deadlineMs === undefined) {
+    const owner = query.deadlineMs === undefined ? queryOwner() : undefined;
+    if (owner !== undefined && !this.#quota.hasCapacityFor(owner)) {
       const missing = servers.map((urls) =>
         missingDataMessage(urls[0], "too many concurrent queries"),
       );
@@ -137,14 +144,16 @@ export class OtherServers {
     }
     const pending = this.#gather(query, servers);
     this.#cache.set(key, pending);
-    void pending.then(() => this.#expire(key));
+    if (owner !== undefined) this.#quota.take(owner, 1);
+    void pending.then(() => this.#expire(key, owner));
     return pending;
   }
 
-  #expire(key: string): void {
+  #expire(key: string, owner: string | undefined): void {
     if (this.#isStopped) return;
     const timer = this.#deps.timers.after(SHARE_FRESH_MS, () => {
       this.#cache.delete(key);
+      if (owner !== undefined) this.#quota.take(owner, -1);
       this.#expiries.delete(timer);
     });
     this.#expiries.add(timer);

@@ -1,5 +1,6 @@
 // Tests the graph and the time series of three servers, which query each other through their real
 // routes in virtual time.
+
 import { beforeEach, expect, test } from "bun:test";
 import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { EDGES_FORMAT, type EdgeSample } from "../../agent/api/session/edges.ts";
@@ -10,6 +11,7 @@ import type { Peer } from "../http/peer.ts";
 import { minuteQuery, topic } from "../http/peers.ts";
 import { MeshIndex } from "../model/mesh-index.ts";
 import { QUERIES_MAX } from "../peers/other-servers.ts";
+import { runAsRequest, setQueryOwner } from "../peers/query-owner.ts";
 import { graphOf } from "../traffic/edge-graph.ts";
 import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "../traffic/edge-history.ts";
 import { FIELDS } from "../traffic/edge-record.ts";
@@ -245,6 +247,20 @@ test("only the servers' identity may query traffic, and only for a bounded windo
     verified(serverIdentity("other.test")),
   ])
     expect(await status(peer)).toBe(403);
+});
+
+test("a reader that exhausts its queries leaves others theirs", async () => {
+  const a = start("a");
+  start("b");
+  const read = (operator: string, slot: number) =>
+    runAsRequest(() => {
+      setQueryOwner(operator);
+      return a.traffic.read({ slotMs: 5_000, firstSlot: slot, endSlot: slot + 1 });
+    });
+  for (let i = 0; i < 100; i++) await read("greedy", i);
+  expect(link.sent).toHaveLength(QUERIES_MAX);
+  for (let i = 100; i < 110; i++) await read("ann", i);
+  expect(link.sent).toHaveLength(QUERIES_MAX + 10);
 });
 
 test("a reader that exhausts the query limit leaves no gap in the series", async () => {

@@ -6,6 +6,7 @@ import { matchedRoutes } from "hono/route";
 import { stackOf } from "../../../agent/base/errors.ts";
 import type { Log } from "../../../agent/base/log.ts";
 import { storageFaultOf } from "../../../agent/io/state-files.ts";
+import { runAsRequest } from "../../peers/query-owner.ts";
 import { StoreUnavailable } from "../../store/store.ts";
 import { refuse, tooSoon } from "../errors.ts";
 import type { Bindings } from "../peer.ts";
@@ -31,6 +32,7 @@ export const READY_PATH = "/healthz/ready";
  */
 export function createApp(deps: AppDeps) {
   const app = new Hono<{ Bindings: Bindings }>();
+  app.use((_, next) => runAsRequest(next));
   app.onError((cause, c) => {
     if (cause instanceof StoreUnavailable) {
       deps.log.warn("request failed: the store is unavailable", {
