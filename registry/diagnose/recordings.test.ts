@@ -21,6 +21,7 @@ import {
   RECORDINGS_MAX,
   RECORDINGS_PER_EDGE_MAX,
   RETENTION_MS,
+  type Recording,
   Recordings,
 } from "./recordings.ts";
 
@@ -210,4 +211,20 @@ test("in a mass outage queries are rate limited, and one source displaces no oth
   expect(recordings.all.every(({ witnesses }) => (witnesses[0]?.queriedAtMs ?? 0) > 0)).toBe(true);
   await run(15, { vm2: [to("s1", PAY)] });
   expect(recordings.all.filter((one) => one.edge.source.name === "pay")).toHaveLength(2);
+});
+
+test("a host that invents many clients displaces no other host's recording", async () => {
+  const { mesh, recordings, run } = await start();
+  await run(10, { vm1: [edge(100)] });
+  await run(200);
+  const honest = recordings.all[0];
+  const invented = Array.from({ length: RECORDINGS_MAX + 10 }, (_, i) => {
+    const source = { workload: `w${i}`, namespace: "shop", identity: identityOf(`shop/w${i}`) };
+    return edge(100, { reporter: "destination", source });
+  });
+  // The clients exist, but have never called.
+  await mesh.put(...invented.map((_, i) => workloadOf(`shop/w${i}`, `other${i}`)));
+  await run(15, { vm2: invented });
+  expect([recordings.all.length, recordings.isFull]).toEqual([RECORDINGS_MAX, true]);
+  expect(recordings.all[0]).toBe(honest as Recording);
 });

@@ -81,6 +81,8 @@ export class Recordings {
   readonly #deps: RecordingsDeps;
   /** Services with reported failures, each with the time until which its edges are checked. */
   readonly #suspects = new Map<string, number>();
+  /** The host whose report started each recording. It pays for the recording's memory. */
+  readonly #reporters = new WeakMap<Recording, string>();
   /** Oldest first. */
   #recordings: Recording[] = [];
   #timer: Timer | undefined;
@@ -154,7 +156,7 @@ export class Recordings {
     const wallMs = this.#deps.clock.wallMs();
     const recording =
       this.#recordings.findLast((one) => one.edge.id === edge.id && isOngoing(one, wallMs)) ??
-      this.#startRecording(edge, wallMs);
+      this.#startRecording(edge, reporterOf(records), wallMs);
     if (recording === undefined) return;
     recording.lastRedAtMs = wallMs;
     if (edge.severity > recording.edge.severity) recording.edge = edge;
@@ -167,31 +169,35 @@ export class Recordings {
     }
   }
 
-  #startRecording(edge: Recording["edge"], wallMs: number): Recording | undefined {
+  #startRecording(edge: Recording["edge"], host: string, wallMs: number): Recording | undefined {
     const earlier = this.all.filter((one) => one.edge.id === edge.id);
     let gone = earlier.length >= RECORDINGS_PER_EDGE_MAX ? earlier[0] : undefined;
     if (gone === undefined && this.#recordings.length >= RECORDINGS_MAX) {
-      gone = this.#displacedBy(edge.source.id, wallMs);
+      gone = this.#displacedBy(edge.source.id, host, wallMs);
       this.isFull ||= gone === undefined;
       if (gone === undefined) return undefined;
     }
     const id = randomBytes(8).toString("hex");
     const recording = { id, edge, startedAtMs: wallMs, lastRedAtMs: wallMs, witnesses: [] };
+    this.#reporters.set(recording, host);
     this.#recordings = [...this.#recordings.filter((one) => one !== gone), recording];
     return recording;
   }
 
   /**
-   * Picks a recording to evict. The client with the most recordings loses one first, so one client
-   * cannot erase those of others.
+   * Picks a recording to evict. The host with the most recordings loses one first, because a host
+   * can invent any number of clients. Within a host, the client with the most does.
    */
-  #displacedBy(caller: string, wallMs: number): Recording | undefined {
-    const groups = Map.groupBy(this.#recordings, ({ edge }) => edge.source.id);
-    const own = groups.get(caller) ?? [];
-    const [largest = []] = [...groups.values()].sort((a, b) => b.length - a.length);
+  #displacedBy(caller: string, host: string, wallMs: number): Recording | undefined {
     const isEnded = (one: Recording): boolean => !isOngoing(one, wallMs);
-    if (largest.length > own.length + 1) return largest.find(isEnded) ?? largest[0];
-    return (own.length > 0 ? own : this.#recordings).find(isEnded);
+    const hosts = sharesOf(this.#recordings, (one) => this.#reporters.get(one) ?? "", host);
+    const candidates = hosts.larger ?? hosts.own;
+    const clients = sharesOf(candidates, ({ edge }) => edge.source.id, caller);
+    const excess = clients.larger ?? hosts.larger;
+    if (excess !== undefined) return excess.find(isEnded) ?? excess[0];
+    return [clients.own, hosts.own, this.#recordings]
+      .find((some) => some.length > 0)
+      ?.find(isEnded);
   }
 
   async #fetchCalls({ edge, startedAtMs }: Recording, witness: Witness): Promise<void> {
@@ -214,6 +220,18 @@ export class Recordings {
       .sort((a, b) => a.atMs - b.atMs)
       .filter((_, i, all) => i < FIRST_CALLS || i >= all.length - LAST_CALLS);
   }
+}
+
+/** The client's host if it reported the edge, so that a failing client does not cost its servers. */
+const reporterOf = (records: RedEdge["records"]): string =>
+  (records.find(({ facts }) => facts.reporter === "source") ?? records[0])?.host ?? "";
+
+/** `larger` is the largest share, if it would still be no smaller than `own` after giving it one. */
+function sharesOf(all: readonly Recording[], ownerOf: (one: Recording) => string, owner: string) {
+  const groups = Map.groupBy(all, ownerOf);
+  const own = groups.get(owner) ?? [];
+  const [largest = []] = [...groups.values()].sort((a, b) => b.length - a.length);
+  return { own, larger: largest.length > own.length + 1 ? largest : undefined };
 }
 
 /**
