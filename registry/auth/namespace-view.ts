@@ -1,5 +1,6 @@
 // Looks up which services a namespace owns and which hosts admins have shared with it. Pure; used
 // by writer-rules.ts.
+
 import { kindOf } from "../../agent/api/kinds.ts";
 import {
   readGateway,
@@ -10,6 +11,7 @@ import {
   readWorkload,
 } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { servicesWithProviderHeaders } from "../../agent/api/telemetry/provider-headers.ts";
 import { readServerHost } from "../../agent/policy/compile/gateways/gateway-servers.ts";
 import { selectsNamespace } from "../../agent/policy/compile/inputs/namespace-selector.ts";
 import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
@@ -36,6 +38,7 @@ export function sharedBy(document: ResourceDocument | undefined): string {
   if (document === undefined) return "";
   const kind = kindOf(document);
   if (kind === "Workload" || kind === "TaskWorkload") return serviceNamesOf(document).join();
+  if (kind === "MeshConfig") return servicesWithProviderHeaders(document).join();
   const isSharing = ["ServiceEntry", "Gateway", "KubernetesGateway"].includes(kind);
   return isSharing ? JSON.stringify(document.spec) : "";
 }
@@ -78,6 +81,18 @@ export class NamespaceView {
   static forStored(documents: readonly ResourceDocument[]): (name: string) => NamespaceView {
     const index = indexOf(documents);
     return (name) => new NamespaceView(name, index, true);
+  }
+
+  /** A service of this namespace to which agents send a provider's secret headers, if any. */
+  get providerWithHeaders(): string | undefined {
+    return this.#all("MeshConfig")
+      .flatMap((config) =>
+        servicesWithProviderHeaders(config).map((service) => ({ config, service })),
+      )
+      .find(({ config, service }) => {
+        const [host = "", within = config.metadata.namespace] = service.split("/").reverse();
+        return this.namespaceOf(host, within) === this.name;
+      })?.service;
   }
 
   /** True for a service of this namespace, and for `*.NAMESPACE.mesh`. */

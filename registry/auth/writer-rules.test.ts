@@ -438,3 +438,29 @@ test("nothing that a writer may apply changes how another namespace's host calls
   for (const spec of [vs("pay.bank", "web"), vs("web", "pay.bank.mesh")])
     expect(bankSnapshot(resource("VirtualService", spec))).not.toEqual(before);
 });
+
+test("a writer cannot write in the namespace of a provider that receives secret headers", () => {
+  const config = (service: string, more: string) =>
+    resource(
+      "MeshConfig",
+      `{extensionProviders: [{name: a, envoyExtAuthzHttp: {service: ${service}, port: 80 ${more}}}]}`,
+      "istio-system/mesh",
+    );
+  const secret = ", includeAdditionalHeadersInCheck: {x-key: abc}";
+  const one = resource("AuthorizationPolicy", "{}");
+  const refused = (given: ResourceDocument) =>
+    check?.([{ before: undefined, after: one, subject: one }], [...MESH, given]).map(
+      ({ path }) => path,
+    );
+  for (const service of ["web.shop.mesh", "shop/web", "web.shop.svc.cluster.local"])
+    expect(refused(config(service, secret))).toEqual(["metadata.namespace"]);
+  expect([refused(config("web.shop.mesh", "")), refused(config("pay.bank.mesh", secret))]).toEqual([
+    [],
+    [],
+  ]);
+  const added = config("web.shop.mesh", secret);
+  const edits = [{ before: undefined, after: added, subject: added }];
+  expect(escalationCheck(new Set(["shop"]))(edits, [...MESH, one])[0]?.reason).toContain(
+    "secret headers",
+  );
+});

@@ -139,6 +139,15 @@ export function specViolations(document: ResourceDocument, own: NamespaceView): 
   const kind = kindOf(document);
   // checkResource() has validated each spec against the schema of its kind.
   const rule = (isWritable(kind) ? RULES[kind] : undefined) as Rule<Kind> | undefined;
+  // Policies, logs and traces of that namespace see the headers, and routes can send them elsewhere.
+  const provider = isWritable(kind) ? own.providerWithHeaders : undefined;
+  if (provider !== undefined)
+    return [
+      [
+        "metadata.namespace",
+        `has the provider ${provider}, whose secret headers this resource could reveal`,
+      ],
+    ];
   return [...(rule?.(document.spec as SpecOfKind[Kind], own) ?? [])];
 }
 

@@ -1,6 +1,6 @@
 // Redacts the headers that agents send to providers, because they often hold an API key. Only
 // admins may read their values.
-import type { ResourceDocument } from "../schema/document.ts";
+import { isMapping, type ResourceDocument } from "../schema/document.ts";
 
 /**
  * Placeholder for a redacted value. The schemas reject it, so that applying a redacted copy cannot
@@ -10,7 +10,9 @@ export const HIDDEN_VALUE = "(hidden)";
 export const HIDDEN_REASON = "is the placeholder that non-admin roles see: write the real value";
 
 /** Returns the document with the values of its providers' headers hidden. */
-export function withoutProviderHeaders(document: ResourceDocument): ResourceDocument {
+export function withoutProviderHeaders<D extends Pick<ResourceDocument, "kind" | "spec">>(
+  document: D,
+): D {
   if (document.kind !== "MeshConfig") return document;
   const text = JSON.stringify(document.spec ?? {}, (name, value: unknown) => {
     if ((name === "headers" || name === "initialMetadata") && Array.isArray(value))
@@ -19,4 +21,14 @@ export function withoutProviderHeaders(document: ResourceDocument): ResourceDocu
     return Object.fromEntries(Object.keys(value ?? {}).map((header) => [header, HIDDEN_VALUE]));
   });
   return { ...document, spec: JSON.parse(text) };
+}
+
+/** The `service` of each provider in a MeshConfig to which agents send such headers. */
+export function servicesWithProviderHeaders({ spec }: ResourceDocument): readonly string[] {
+  const { extensionProviders = [] } = spec as { readonly extensionProviders?: readonly object[] };
+  return extensionProviders.flatMap(Object.values).flatMap((form: unknown) => {
+    if (!isMapping(form) || typeof form["service"] !== "string") return [];
+    const hidden = withoutProviderHeaders({ kind: "MeshConfig", spec: form });
+    return JSON.stringify(hidden.spec).includes(HIDDEN_VALUE) ? [form["service"]] : [];
+  });
 }
