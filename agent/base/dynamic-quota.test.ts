@@ -28,3 +28,17 @@ test("a small quota can be used completely", () => {
   const quota = new DynamicQuota(2);
   expect([fill(quota, "a"), fill(quota, "b")]).toEqual([2, 0]);
 });
+
+test("a group with any number of clients leaves capacity for other groups", () => {
+  const quota = new DynamicQuota(4_096);
+  const fill = (group: string): number => {
+    let count = 0;
+    while (quota.hasCapacityFor(`${group} ${count}`, group))
+      quota.take(`${group} ${count++}`, 1, group);
+    return count;
+  };
+  expect([fill("shop"), fill("bank")]).toEqual([3_641, 405]);
+  quota.take("shop 0", -1, "shop");
+  expect(quota.hasCapacityFor("shop 0", "shop")).toBe(false);
+  expect(quota.hasCapacityFor("mail 0", "mail")).toBe(true);
+});

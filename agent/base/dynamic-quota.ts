@@ -2,10 +2,16 @@
 // use as much as is still free. A single client therefore gets half, and a new client always finds
 // some. Network switches share buffers this way (Choudhury and Hahne, "Dynamic queue length
 // thresholds for shared-memory packet switches", 1998).
+//
+// Clients may belong to groups. A group leaves an eighth of its own use free for the others, so
+// that it cannot fill the capacity with many clients.
+
+const GROUP_RESERVE = 1 / 8;
 
 export class DynamicQuota {
   readonly #max: number;
   readonly #used = new Map<string, number>();
+  readonly #usedByGroup = new Map<string, number>();
   /** Total over all clients. */
   used = 0;
 
@@ -18,16 +24,22 @@ export class DynamicQuota {
     return this.#used.size;
   }
 
-  hasCapacityFor(caller: string): boolean {
-    const free = this.#max - this.used;
+  hasCapacityFor(caller: string, group?: string): boolean {
+    const ofGroup = group === undefined ? 0 : (this.#usedByGroup.get(group) ?? 0);
+    const free = this.#max - this.used - Math.floor(ofGroup * GROUP_RESERVE);
     return free > 0 && (this.#used.get(caller) ?? 0) <= free;
   }
 
   /** A negative `amount` releases capacity. */
-  take(caller: string, amount: number): void {
-    const used = (this.#used.get(caller) ?? 0) + amount;
-    if (used === 0) this.#used.delete(caller);
-    else this.#used.set(caller, used);
+  take(caller: string, amount: number, group?: string): void {
+    add(this.#used, caller, amount);
+    if (group !== undefined) add(this.#usedByGroup, group, amount);
     this.used += amount;
   }
+}
+
+function add(sums: Map<string, number>, key: string, amount: number): void {
+  const sum = (sums.get(key) ?? 0) + amount;
+  if (sum === 0) sums.delete(key);
+  else sums.set(key, sum);
 }

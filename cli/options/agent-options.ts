@@ -144,7 +144,8 @@ const OPTION_HELP: Readonly<Record<string, OptionHelp>> = {
   },
   "http-body-seconds": {
     value: "<n>",
-    prose: "idle timeout for receiving a request's body; 0 leaves it to the app (default: 0)",
+    prose:
+      "idle timeout for receiving a request's body; 0 means 60 for a gateway's external clients, and otherwise leaves it to the app (default: 0)",
   },
   "stream-idle-seconds": {
     value: "<n>",

@@ -86,7 +86,7 @@ const tracing = fields(
       .max(1_000_000)
       .optional()
       .describe(
-        "Not in Istio. Maximum sampled traces per second that each data thread continues for clients without a mesh identity. Further requests lose their trace headers and are sampled by the percentage. Default: 100 at a gateway, otherwise no limit.",
+        "Not in Istio. Maximum sampled traces per second that each data thread continues for clients without a mesh identity. Further requests lose their trace headers and are sampled by the percentage. Default: 100 for each workload and gateway.",
       ),
     disableSpanReporting: z
       .boolean()

@@ -672,3 +672,15 @@ test("a Gateway that selects no Workload of a host opens no listener there", () 
   const other = gateway(HTTP).replace("ingressgateway", "egressgateway");
   expect(new GatewayMesh(other).response("GET /; host: a")).toBe("nobody listens");
 });
+
+test("a gateway ends an external client's stalled body after a minute, unless the agent sets a time", () => {
+  const statusAfter = (ms: number, bodyTimeoutMs: number): string => {
+    const yaml =
+      gateway(HTTP) + rule(`{ hosts: [shop.example.com], gateways: [public], ${TO_WEB} }`);
+    const request = "POST /?delay=999999; host: shop.example.com; content-length: 10";
+    const world = new GatewayMesh(yaml, ["web"], { bodyTimeoutMs });
+    return world.rawResponse(request, 80, undefined, ms).slice(9, 12);
+  };
+  expect([statusAfter(59_000, 0), statusAfter(61_000, 0)]).toEqual(["", "408"]);
+  expect(statusAfter(61_000, 120_000)).toBe("");
+});

@@ -40,8 +40,11 @@ import { FAILURES, type Failure } from "../upstream/failure.ts";
 import { replyToChallenge } from "./acme-challenge.ts";
 import { dropForged } from "./sanitize-headers.ts";
 
-/** The default, unless a Telemetry resource sets the rate. */
-const EXTERNAL_TRACES_PER_SECOND = 100;
+/**
+ * For clients without an identity, unless `--http-body-seconds` sets a time. nginx has the same
+ * default (client_body_timeout).
+ */
+const EXTERNAL_BODY_TIMEOUT_MS = 60_000;
 
 export class GatewayHandler implements RequestHandler {
   readonly #proxy: ProxyContext;
@@ -87,6 +90,14 @@ export class GatewayHandler implements RequestHandler {
       this.#families = new OutboundFamilies(this.#proxy, listener.client.party);
   }
 
+  get namespace(): string | undefined {
+    return this.#listener?.client.party.namespace;
+  }
+
+  get defaultBodyTimeoutMs(): number {
+    return this.#caller.identity === undefined ? EXTERNAL_BODY_TIMEOUT_MS : 0;
+  }
+
   get forHttp2(): RequestHandler {
     if (this.#listener === undefined) return this;
     this.#http2 ??= new GatewayHandler(this.#proxy, this.#listener, this.#caller, true);
@@ -101,12 +112,7 @@ export class GatewayHandler implements RequestHandler {
     this.refresh();
     this.client = undefined;
     if (this.#caller.identity === undefined && this.#listener !== undefined)
-      this.#proxy.context.traceGate?.limit(
-        this.tracing,
-        this.#listener.client.identity,
-        head,
-        EXTERNAL_TRACES_PER_SECOND,
-      );
+      this.#proxy.context.traceGate?.limit(this.tracing, this.#listener.client.identity, head);
     if (pause instanceof DelayedReply) return pause.reply;
     const { deps } = this.#proxy;
     if (!this.#isByTls && deps.challengeResponse !== undefined) {

@@ -124,7 +124,7 @@ export class Exchange implements Due, UpstreamListener {
     this.#context = context;
     this.#deadline = new Deadline(context.deps.wheel, this);
     this.attempts = new Attempts(this, context);
-    this.pace = new BodyPace(context.config.bodyTimeoutMs);
+    this.pace = new BodyPace();
     this.response = new ResponseWriter(this, context);
   }
 
@@ -194,7 +194,7 @@ export class Exchange implements Due, UpstreamListener {
   }
 
   /** For `takesWeb`, see GrpcCall. */
-  begin(head: RequestHead, takesWeb: boolean): void {
+  begin(head: RequestHead, takesWeb: boolean, defaultBodyTimeoutMs = 0): void {
     this.isHead = head.isHead;
     this.isIdempotent = isIdempotent(head.method);
     this.isLogin = requestsLogin(head);
@@ -208,7 +208,8 @@ export class Exchange implements Due, UpstreamListener {
     this.grpc.begin(head, this.requestBody, takesWeb);
     // A gRPC stream may be idle for as long as its client likes.
     if (!this.requestBody.isDone && !this.grpc.isGrpc) {
-      this.pace.begin(head.bodyKind, this.#context.recentMs, head.expectsContinue); // the request may have been paused since it started
+      const windowMs = this.#context.config.bodyTimeoutMs || defaultBodyTimeoutMs;
+      this.pace.begin(head.bodyKind, windowMs, this.#context.recentMs, head.expectsContinue); // the request may have been paused since it started
     }
   }
 

@@ -34,6 +34,10 @@ export interface RequestHandler {
    * Tracing settings from the snapshot of the last decision. Undefined if requests are not traced.
    */
   readonly tracing?: Tracing | undefined;
+  /** The namespace of the workload whose policies apply, at an inbound port or a gateway. */
+  readonly namespace?: string | undefined;
+  /** Applies if the agent has no `bodyTimeoutMs`. Absent or 0: a body has no time limit. */
+  readonly defaultBodyTimeoutMs?: number;
   /** The handler for HTTP/2 clients, if it differs. */
   readonly forHttp2?: RequestHandler;
   /** True if gRPC-Web requests are translated to gRPC. */

@@ -172,7 +172,7 @@ export class HttpConnection
     end: number,
     limit: number,
   ): number {
-    exchange.begin(head, this.#handler.takesGrpcWeb === true);
+    exchange.begin(head, this.#handler.takesGrpcWeb === true, this.#handler.defaultBodyTimeoutMs);
     const body = exchange.requestBody;
     let stop = headEnd;
     if (!body.isDone && headEnd < end) {
@@ -218,9 +218,14 @@ export class HttpConnection
   ): boolean {
     const { context } = this;
     const caller = `${context.open.callerOf(this)?.key}`;
-    if (!context.pausedRequestQuota.hasCapacityFor(caller)) return false;
-    const request = new PausedRequest(decision, exchange.startMs, context, caller, () =>
-      this.runProtected(() => this.#decide(request)),
+    const namespace = decision.namespace ?? this.#handler.namespace;
+    if (!context.pausedRequestQuota.hasCapacityFor(caller, namespace)) return false;
+    const request = new PausedRequest(
+      decision,
+      exchange.startMs,
+      context,
+      { caller, namespace },
+      () => this.runProtected(() => this.#decide(request)),
     );
     request.add(head.bytes, head.start, end);
     this.#requests--;

@@ -229,3 +229,12 @@ test("the snapshot at decision time applies, not the one at arrival", () => {
   expect(hop.seen).toBe("");
   hop.expectNothingLeft();
 });
+
+test("many clients of one namespace leave room for the paused requests of another", () => {
+  const hop = new Hop(respondEach(OK), { way: "inbound", config: { pausedRequestsMax: 18 } });
+  for (let i = 0; i < 20; i++) hop.send(GET, hop.dial(`10.0.1.${i + 1}`));
+  const { pausedRequestQuota: quota } = hop.mesh.server.plane.context;
+  expect([quota.used, quota.hasCapacityFor("10.0.2.1", "other")]).toEqual([16, true]);
+  resumeAll(hop);
+  expect([quota.used, quota.hasCapacityFor("10.0.2.1", "default")]).toEqual([0, true]);
+});

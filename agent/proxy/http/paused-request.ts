@@ -16,6 +16,11 @@ export interface Pause {
   readonly is: "paused";
   /** The request's previous pause. */
   readonly before?: Pause | undefined;
+  /**
+   * The namespace whose rule causes the wait. Absent: that of the handler. One namespace cannot use
+   * the whole capacity for paused requests.
+   */
+  readonly namespace?: string | undefined;
   /** Timeout, after which the request resumes without the result. */
   readonly withinMs: number;
   /** Starts the asynchronous operation. `resume` is called once, when the result is available. */
@@ -42,6 +47,7 @@ export class PausedRequest extends ByteBuffer implements Due {
   takesBody = false;
   readonly #context: RequestContext;
   readonly #caller: string;
+  readonly #namespace: string | undefined;
   readonly #resume: () => void;
   readonly #deadline: Deadline;
   #isWaiting = true;
@@ -51,7 +57,7 @@ export class PausedRequest extends ByteBuffer implements Due {
     decision: Pause,
     startMs: number,
     context: RequestContext,
-    caller: string,
+    { caller, namespace }: { readonly caller: string; readonly namespace: string | undefined },
     resume: () => void,
   ) {
     super();
@@ -61,7 +67,8 @@ export class PausedRequest extends ByteBuffer implements Due {
     this.#resume = resume;
     this.#deadline = new Deadline(context.deps.wheel, this);
     this.#caller = caller;
-    context.pausedRequestQuota.take(caller, 1);
+    this.#namespace = namespace;
+    context.pausedRequestQuota.take(caller, 1, namespace);
   }
 
   /** Starts waiting. Call it after adding the request's bytes. */
@@ -79,12 +86,12 @@ export class PausedRequest extends ByteBuffer implements Due {
 
   override add(bytes: Uint8Array, start: number, end: number): void {
     super.add(bytes, start, end);
-    this.#context.pausedByteQuota.take(this.#caller, end - start);
+    this.#context.pausedByteQuota.take(this.#caller, end - start, this.#namespace);
   }
 
   /** Passes body bytes to the pause. Returns undefined if it does not need the body. */
   deliverBody(bytes: Uint8Array, start: number, end: number): boolean | undefined {
-    const hasRoom = this.#context.pausedByteQuota.hasCapacityFor(this.#caller);
+    const hasRoom = this.#context.pausedByteQuota.hasCapacityFor(this.#caller, this.#namespace);
     return this.decision.takeBody?.(bytes, start, end, hasRoom);
   }
 
@@ -98,11 +105,11 @@ export class PausedRequest extends ByteBuffer implements Due {
 
   /** Ends the wait, because the request is being decided or dropped. */
   override clear(): void {
-    this.#context.pausedByteQuota.take(this.#caller, -this.length);
+    this.#context.pausedByteQuota.take(this.#caller, -this.length, this.#namespace);
     super.clear();
     if (!this.#isWaiting) return;
     this.#isWaiting = false;
-    this.#context.pausedRequestQuota.take(this.#caller, -1);
+    this.#context.pausedRequestQuota.take(this.#caller, -1, this.#namespace);
     this.#deadline.cancel();
     this.decision.cancel();
   }

@@ -132,6 +132,10 @@ class InboundHandler implements RequestHandler {
     this.#fields = fieldsOf(inbound, caller);
   }
 
+  get namespace(): string {
+    return this.#inbound.workload.namespace;
+  }
+
   decide(
     head: RequestHead,
     pause: Pause | undefined,

@@ -47,6 +47,10 @@ test("samples forced by callers without an identity are rate limited, and those 
   expect(mesh.spans).toHaveLength(2 + 60);
 });
 
+test("a workload limits the samples that plaintext callers force by default", () => {
+  expect(continued(new TracedMesh(sampling(0)), "plaintext", 2_000)).toBeWithin(1_000, 1_900);
+});
+
 test("a gateway limits forced samples by default, but not while all requests are sampled", () => {
   const gateway = (documents: string): TracedMesh => {
     const mesh = new TracedMesh(documents);

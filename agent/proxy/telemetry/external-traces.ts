@@ -10,6 +10,8 @@ import { TRACE_HEADERS } from "../../protocol/trace-headers.ts";
 import type { DataPlaneDeps } from "../connection/deps.ts";
 import type { TraceGate } from "../http/request/request-trace.ts";
 
+/** Unless a Telemetry sets the rate. */
+const DEFAULT_PER_SECOND = 100;
 const BURST_SECONDS = 10;
 /** Maximum distinct rates per thread. One more resets all limiters. */
 const RATES_MAX = 1_024;
@@ -28,9 +30,9 @@ export class ExternalTraceLimiter implements TraceGate {
     this.#deps = deps;
   }
 
-  limit(rule: Tracing | undefined, owner: string, head: RequestHead, byDefault?: number): void {
-    const perSecond = rule?.externalPerSecond ?? byDefault;
-    if (rule === undefined || perSecond === undefined || rule.percent === 100) return;
+  limit(rule: Tracing | undefined, owner: string, head: RequestHead): void {
+    if (rule === undefined || rule.percent === 100) return;
+    const perSecond = rule.externalPerSecond ?? DEFAULT_PER_SECOND;
     this.#context.read(head);
     if (this.#context.isSampled !== true) return;
     if (perSecond > 0 && this.#limiterFor(perSecond).take(owner) === 0) return;

@@ -232,10 +232,11 @@ describe("deadlines", () => {
     }
   });
 
-  test("by default neither a stalled body nor a stalled response times out", () => {
+  test("by default a stalled response never times out, and a stalled body only at a gateway", () => {
     for (const way of [...WAYS, "mesh"] as const) {
       const hop = new Hop(() => undefined, { way });
-      hop.send(`${POST}content-length: 100\r\n\r\nx`).pass(DAY_MS).send("x".repeat(99));
+      const stalledMs = way === "gateway" ? 59_000 : DAY_MS;
+      hop.send(`${POST}content-length: 100\r\n\r\nx`).pass(stalledMs).send("x".repeat(99));
       hop.pass(DAY_MS).respond("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\no");
       hop.pass(DAY_MS).respond("k");
       expect([hop.statuses, hop.client.text.endsWith("ok")]).toEqual([[200], true]);

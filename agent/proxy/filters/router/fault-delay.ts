@@ -6,8 +6,11 @@ export class DelayedReply implements Pause {
   readonly is = "paused";
   readonly withinMs: number;
   readonly reply: LocalReply;
+  readonly namespace: string | undefined;
 
-  constructor(withinMs: number, reply: LocalReply) {
+  /** `route` is the route's name, which starts with `NAMESPACE/`. */
+  constructor(withinMs: number, reply: LocalReply, route: string) {
+    this.namespace = route.split("/", 1)[0];
     this.withinMs = withinMs;
     this.reply = reply;
   }

@@ -91,16 +91,16 @@ export abstract class RouteSteps {
   }
 
   /** Applies fault injection. Returns a Pause if the abort is delayed. */
-  #fault({ action }: HttpRoute): LocalReply | Pause | undefined {
+  #fault({ action, name }: HttpRoute): LocalReply | Pause | undefined {
     const { abort, delay } = (action.is === "forward" ? action.fault : undefined) ?? {};
     if (abort === undefined || !this.proxy.sample(abort.percent)) return undefined;
     const { status, grpcStatus } = abort;
-    return this.#delayed(delay, { ...localReply(FAILURES.fault_abort), status, grpcStatus });
+    return this.#delayed(delay, { ...localReply(FAILURES.fault_abort), status, grpcStatus }, name);
   }
 
-  #delayed(delay: Fault["delay"], reply: LocalReply): LocalReply | Pause {
+  #delayed(delay: Fault["delay"], reply: LocalReply, route: string): LocalReply | Pause {
     const isDelayed = delay !== undefined && this.proxy.sample(delay.percent);
-    return isDelayed ? new DelayedReply(delay.ms, reply) : reply;
+    return isDelayed ? new DelayedReply(delay.ms, reply, route) : reply;
   }
 
   /**
@@ -123,7 +123,7 @@ export abstract class RouteSteps {
       ]);
     }
     const plan = this.#forward(route, action, head);
-    if (plan.is !== "forward") return this.#delayed(action.fault?.delay, plan);
+    if (plan.is !== "forward") return this.#delayed(action.fault?.delay, plan, route.name);
     if (plan.formats === undefined) return plan;
     return fillPlan(plan, this.#sent(route, head, from, plan));
   }

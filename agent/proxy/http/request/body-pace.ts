@@ -14,7 +14,7 @@ const NEVER = Number.POSITIVE_INFINITY;
 const LENGTH_BYTES_MIN = 1024;
 
 export class BodyPace {
-  readonly #windowMs: number;
+  #windowMs = 0;
   #bytesMin = 1;
   #count = 0;
   #isWanted = false;
@@ -22,13 +22,9 @@ export class BodyPace {
   /** When the current window ends. */
   dueMs = NEVER;
 
-  /** A `windowMs` of 0 disables the timeout. */
-  constructor(windowMs: number) {
+  /** Starts the timeout for a new body. A `windowMs` of 0 disables it. */
+  begin(kind: BodyKind, windowMs: number, nowMs: number, waitsForContinue: boolean): void {
     this.#windowMs = windowMs;
-  }
-
-  /** Starts the timeout for a new body. */
-  begin(kind: BodyKind, nowMs: number, waitsForContinue: boolean): void {
     this.#isWanted = this.#windowMs > 0;
     this.#bytesMin = kind === "length" ? LENGTH_BYTES_MIN : 1;
     this.#waitsForContinue = waitsForContinue;

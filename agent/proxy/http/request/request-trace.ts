@@ -18,10 +18,9 @@ export interface RequestTracer {
 export interface TraceGate {
   /**
    * For an unauthenticated client, drops the headers of sampled traces that exceed the rule's rate.
-   * `owner` is the identity of the destination workload or gateway. `byDefault` is the traces per
-   * second if the rule sets no rate.
+   * `owner` is the identity of the destination workload or gateway.
    */
-  limit(rule: Tracing | undefined, owner: string, head: RequestHead, byDefault?: number): void;
+  limit(rule: Tracing | undefined, owner: string, head: RequestHead): void;
 }
 
 export interface RequestTrace {
