@@ -213,6 +213,9 @@ export class GatewayHandler implements RequestHandler {
   }
 
   get isObsolete(): boolean {
+    return this.isUnusable;
+  }
+  get isUnusable(): boolean {
     return this.#listener === undefined;
   }
 
