@@ -98,3 +98,16 @@ test("sleeping for sleepMs never misses a deadline by more than two ticks", () =
     { numRuns: 50 },
   );
 });
+
+test("tasks beyond the limit of one run follow in the next ticks, each once", () => {
+  let now = 1_000;
+  const wheel = new TimerWheel(() => now);
+  const ran: number[] = [];
+  for (let i = 0; i < 8_000; i++) wheel.after(i % 100, () => ran.push(i));
+  const counts: number[] = [];
+  for (now = 1_200; counts.length < 4; now += 16) {
+    wheel.runDue(3_000);
+    counts.push(ran.length);
+  }
+  expect([counts, new Set(ran).size]).toEqual([[3_000, 6_000, 8_000, 8_000], 8_000]);
+});

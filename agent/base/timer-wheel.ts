@@ -101,8 +101,11 @@ export class TimerWheel implements Timers {
     return capMs;
   }
 
-  /** Runs all due tasks. A task may set and cancel deadlines, including its own. */
-  runDue(): void {
+  /**
+   * Runs up to `tasksMax` due tasks, and moves the others to the next tick. A task may set and
+   * cancel deadlines, including its own.
+   */
+  runDue(tasksMax = Number.POSITIVE_INFINITY): void {
     const nowMs = this.#now();
     const until = Math.floor(nowMs / TICK_MS);
     if (this.#count === 0) {
@@ -112,16 +115,25 @@ export class TimerWheel implements Timers {
     const steps = Math.min(until - this.#tick, SLOTS);
     const from = this.#tick;
     if (until > this.#tick) this.#tick = until;
-    for (let i = 1; i <= steps; i++) this.#runSlot((from + i) % SLOTS, nowMs);
+    let left = tasksMax;
+    for (let i = 1; i <= steps; i++) left -= this.#runSlot((from + i) % SLOTS, nowMs, left);
   }
 
-  #runSlot(slot: number, nowMs: number): void {
+  /** Returns the number of tasks that ran. */
+  #runSlot(slot: number, nowMs: number, tasksMax: number): number {
+    let ran = 0;
     const due: Deadline[] = [];
     for (let d = this.#slots[slot]; d !== undefined; d = d.next) if (d.atMs <= nowMs) due.push(d);
     for (const deadline of due) {
       if (deadline.slot !== slot || deadline.atMs > nowMs) continue; // cancelled or moved by an earlier task
+      if (ran === tasksMax) {
+        this.schedule(deadline, deadline.atMs);
+        continue;
+      }
+      ran++;
       this.remove(deadline);
       deadline.owner.onDue();
     }
+    return ran;
   }
 }

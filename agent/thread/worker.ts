@@ -303,6 +303,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     config.demo?.address,
   );
   const collectIfDue = collectWhileBusy(loop);
+  loop.onProgress = beat;
   loop.onIterationEnd = () => {
     beat();
     accessLog.flush();

@@ -1,6 +1,6 @@
-// Detects a stalled data thread from the loop iteration counter that it writes to shared memory. A
-// thread that waits for a core has not stalled. Replacing it would cut its connections, and take
-// more CPU from a busy host.
+// Detects a stalled data thread from the progress counter that it writes to shared memory, after
+// each loop iteration and each step of one. A thread that waits for a core has not stalled.
+// Replacing it would cut its connections, and take more CPU from a busy host.
 import type { ThreadActivity } from "../../os/sys/thread-time.ts";
 
 /**

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { closeSync, openSync } from "node:fs";
 import { AF_UNIX, EPOLLOUT, SOCK_STREAM } from "../sys/libc.ts";
-import { Loop } from "./loop.ts";
+import { Loop, TASKS_PER_ITERATION_MAX } from "./loop.ts";
 import { moreLibc } from "./shared-socket.ts";
 
 const THREAD = new URL("../../../test/support/threads/clock-thread.ts", import.meta.url);
@@ -123,4 +123,24 @@ test("an event of a closed socket with an open copy does not reach the next owne
   loop.stop();
   for (const one of [old, next, nextPeer, fd]) libc.close(one);
   expect(events).toEqual([EPOLLOUT]);
+});
+
+test("8,000 deferred calls run in order over several iterations, and each counts as progress", async () => {
+  const loop = new Loop();
+  const order: number[] = [];
+  const perIteration: number[] = [];
+  let progress = 0;
+  const { promise, resolve } = Promise.withResolvers<void>();
+  loop.onProgress = () => progress++;
+  loop.onIterationEnd = () => {
+    perIteration.push(progress);
+    progress = 0;
+    if (order.length === 8_000) resolve();
+  };
+  for (let i = 0; i < 8_000; i++) loop.again({ onReady: () => order.push(i) });
+  await loop.start();
+  await promise;
+  loop.stop();
+  expect(Math.max(...perIteration)).toBe(TASKS_PER_ITERATION_MAX);
+  expect(order).toEqual(order.map((_, i) => i));
 });

@@ -46,6 +46,11 @@ const EVENT_AT = EVENTS_AT - 64;
 /** Never written. */
 const ZEROS_AT = EVENT_AT - 64;
 const EVENTS_MAX = 256;
+/**
+ * Bounds the deferred calls and the timers of one iteration, as EVENTS_MAX bounds its events. When
+ * thousands of connections end at once, the others are still served in between (ADR 102).
+ */
+export const TASKS_PER_ITERATION_MAX = 1_024;
 const BATCH_AT = EVENTS_AT + EVENTS_MAX * 16;
 /** Staging area for bytes that must be copied before they are delivered. */
 export const STAGE_AT = BATCH_AT + BATCH_BYTES;
@@ -178,6 +183,11 @@ export class Loop implements Clock {
    * notification sent from here may cause the thread to be ended.
    */
   onIterationEnd: () => void = () => {};
+  /**
+   * Called after each step of a finite list, such as an event or a close. Steps can be slow on a
+   * busy host, and a thread that completes them has not stalled.
+   */
+  onProgress: () => void = () => {};
   /**
    * Handles an exception from a watcher, which is an internal error. Its connection is closed and
    * the loop continues.
@@ -359,7 +369,7 @@ export class Loop implements Clock {
         this.#again.length > 0 || this.#runtimeIterationsOwed > 0 ? 0 : this.wheel.sleepMs(capMs);
       const isRuntimeReady = this.#poll(sleepMs, sleepMs === capMs ? slackMs : 0);
       this.#runAgain();
-      this.wheel.runDue();
+      this.wheel.runDue(TASKS_PER_ITERATION_MAX);
       this.#send();
       this.onIterationEnd();
       this.#closeAll();
@@ -394,7 +404,10 @@ export class Loop implements Clock {
   #closeAll(): void {
     if (this.#beforeClosing.length > 0)
       for (const run of this.#beforeClosing.splice(0)) this.#runSender({ run });
-    while (this.#closing.length > 0) this.libc.close(this.#closing.pop() as number);
+    while (this.#closing.length > 0) {
+      this.libc.close(this.#closing.pop() as number);
+      this.onProgress();
+    }
   }
 
   #poll(timeoutMs: number, slackMs: number): boolean {
@@ -455,6 +468,7 @@ export class Loop implements Clock {
     if (receivers.length === 0) return;
     this.batch?.receive(receivers, this.onBug);
     receivers.length = 0;
+    this.onProgress();
   }
 
   #wake(watcher: Watcher | undefined, events: number): void {
@@ -464,13 +478,16 @@ export class Loop implements Clock {
     } catch (error) {
       this.onBug(error);
     }
+    this.onProgress();
   }
 
   #runAgain(): void {
     if (this.#again.length === 0) return;
     const now = this.#again;
     this.#again = this.#spare;
-    for (let i = 0; i < now.length; i++) this.#wake(now[i], 0);
+    const count = Math.min(now.length, TASKS_PER_ITERATION_MAX);
+    for (let i = count; i < now.length; i++) this.#again.push(now[i] as Watcher);
+    for (let i = 0; i < count; i++) this.#wake(now[i], 0);
     now.length = 0;
     this.#spare = now;
   }

@@ -60,9 +60,15 @@ export class RedirectedCalls {
    */
   #resetAndForget(): void {
     const calls = this.#reset.splice(0);
-    for (const { fd } of calls) resetShared(this.#loop.scratch, fd);
+    for (const { fd } of calls) {
+      resetShared(this.#loop.scratch, fd);
+      this.#loop.onProgress();
+    }
     this.#conntrack ??= new ConntrackSocket();
-    for (const call of calls) this.#conntrack.delete(call);
+    for (const call of calls) {
+      this.#conntrack.delete(call);
+      this.#loop.onProgress();
+    }
   }
 
   /** Call for every accepted connection, because descriptor numbers are reused. */
