@@ -251,6 +251,37 @@ test("with --return-grace 0s, an expired certificate renews nothing", async () =
   expect(await renew(await certificateOf(VM1, 1.1), VM1)).toMatchObject({ status: 401 });
 });
 
+test("the server closes a session once the host's certificate has ended", async () => {
+  await withMembers("vm1");
+  await serve();
+  const agent = new TestAgent(registry, await certificateOf(VM1, 0));
+  await agent.opened();
+  const now = spyOn(Date, "now").mockReturnValue(Date.now() + 2 * DAY_MS);
+  agent.hello("vm1");
+  await once(agent.socket, "close").finally(() => now.mockRestore());
+  expect(agent.closed?.reason).toContain("expired");
+});
+
+test("an agent's transport reports when the first certificate of its session ends", async () => {
+  await withMembers("vm1");
+  await serve();
+  const hoursLeft = async (ageDays: number): Promise<number> => {
+    const { cert, key } = await certificateOf(VM1, ageDays);
+    const trust = { trustDomain: TRUST_DOMAIN, roots: registry.trustBundle };
+    const tls = () => serverTls(trust, { certificates: [cert], keyPem: key });
+    const opened = Promise.withResolvers<number>();
+    const events = { onOpen: opened.resolve, onClose: opened.reject, onText() {}, onPong() {} };
+    const transport = new WebSocketTransport({ tls, hostAddresses: () => [] });
+    const connection = transport.connect(registry.url, events);
+    const notAfterMs = await opened.promise.finally(() => connection.close());
+    return Math.round((notAfterMs - Date.now()) / 3_600_000);
+  };
+  expect(await hoursLeft(0.5)).toBe(12);
+  await registry.close();
+  await serve({ certificateLifetimeMs: 2 * 3_600_000 });
+  expect(await hoursLeft(0.5)).toBe(2);
+});
+
 test("a host renews a certificate that a wrong clock dated in the future, but not a forged one", async () => {
   await withMembers("vm1");
   await serve();
@@ -284,35 +315,4 @@ test("a server that started 400 days ahead serves hosts and its operator once it
   expect(await renew(own, WEB)).toMatchObject({ status: 200 });
   const status = await apiRequest(registry, "GET", "/v1/status", undefined, { operator: token });
   expect(status.status).toBe(200);
-});
-
-test("the server closes a session once the host's certificate has ended", async () => {
-  await withMembers("vm1");
-  await serve();
-  const agent = new TestAgent(registry, await certificateOf(VM1, 0));
-  await agent.opened();
-  const now = spyOn(Date, "now").mockReturnValue(Date.now() + 2 * DAY_MS);
-  agent.hello("vm1");
-  await once(agent.socket, "close").finally(() => now.mockRestore());
-  expect(agent.closed?.reason).toContain("expired");
-});
-
-test("an agent's transport reports when the first certificate of its session ends", async () => {
-  await withMembers("vm1");
-  await serve();
-  const hoursLeft = async (ageDays: number): Promise<number> => {
-    const { cert, key } = await certificateOf(VM1, ageDays);
-    const trust = { trustDomain: TRUST_DOMAIN, roots: registry.trustBundle };
-    const tls = () => serverTls(trust, { certificates: [cert], keyPem: key });
-    const opened = Promise.withResolvers<number>();
-    const events = { onOpen: opened.resolve, onClose: opened.reject, onText() {}, onPong() {} };
-    const transport = new WebSocketTransport({ tls, hostAddresses: () => [] });
-    const connection = transport.connect(registry.url, events);
-    const notAfterMs = await opened.promise.finally(() => connection.close());
-    return Math.round((notAfterMs - Date.now()) / 3_600_000);
-  };
-  expect(await hoursLeft(0.5)).toBe(12);
-  await registry.close();
-  await serve({ certificateLifetimeMs: 2 * 3_600_000 });
-  expect(await hoursLeft(0.5)).toBe(2);
 });
