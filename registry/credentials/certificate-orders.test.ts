@@ -27,7 +27,7 @@ class Clock extends VirtualClock {
     return this.wallMs() - Date.now();
   }
   override wallMs(): number {
-    return this.#beganMs + this.nowMs();
+    return this.#beganMs + this.nowMs() + this.wallAheadMs;
   }
 }
 
