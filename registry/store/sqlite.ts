@@ -35,7 +35,7 @@ import {
   hostOfUse,
   keyOf,
   keyText,
-  StoreUnavailable,
+  StoreDiskFault,
   UNDO_CHANGES_MAX,
 } from "./store.ts";
 
@@ -478,12 +478,12 @@ const DISK_FAULTS: Readonly<Record<number, string>> = {
   13: "is full",
 };
 
-function diskFaultOf(error: unknown): StoreUnavailable | undefined {
+function diskFaultOf(error: unknown): StoreDiskFault | undefined {
   const { errcode = 0, message = "" } = error as { errcode?: number; message?: string };
   // Deno's errors have no result code.
   const fault = DISK_FAULTS[message.includes("disk is full") ? 13 : errcode & 0xff];
   if (fault === undefined) return undefined;
-  return new StoreUnavailable(
+  return new StoreDiskFault(
     `the config server's disk ${fault}, so the change was not stored`,
     "free space in the server's state directory, or repair its disk, and try again; agents keep their configuration",
     error,

@@ -304,6 +304,9 @@ export class StoreUnavailable extends Error {
   }
 }
 
+/** The store's content is current, but its disk accepts no write. */
+export class StoreDiskFault extends StoreUnavailable {}
+
 /** `rollouts`: Rollout counts. `servers`: the URLs of each server. */
 export type ExchangeTopic = "rollouts" | "servers";
 

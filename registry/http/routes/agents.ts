@@ -20,15 +20,12 @@ import {
 } from "../../../agent/api/session/session.ts";
 import type { Clock, Timers } from "../../../agent/base/clock.ts";
 import { BACKDATE_MS } from "../../../agent/base/clock.ts";
+import type { Log } from "../../../agent/base/log.ts";
 import { parseListenAddress } from "../../../agent/base/net/listen-address.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 import type { IssueRefusal, Issuer } from "../../ca/issuer.ts";
 import { hashOfSecret } from "../../ca/secrets.ts";
-import {
-  recordHostReturn,
-  setOtherAddresses,
-  setReadyWorkloads,
-} from "../../changes/host-changes.ts";
+import { setOtherAddresses, setReadyWorkloads } from "../../changes/host-changes.ts";
 import type { Mesh, Refusal } from "../../changes/mesh.ts";
 import type { JoinBatches } from "../../controllers/join-batches.ts";
 import type { Candidate } from "../../push/clone-detector.ts";
@@ -38,6 +35,7 @@ import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "../check-j
 import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";
 import { type Returning, type ReturningLimits, returningHost } from "../expired-renewal.ts";
 import { hostOf, NOT_A_MEMBER } from "../host-of.ts";
+import { HostReturns } from "../host-returns.ts";
 import type { Limits } from "../limits.ts";
 import { otherAddresses } from "../other-addresses.ts";
 import type { Bindings, Peer } from "../peer.ts";
@@ -55,6 +53,7 @@ export interface AgentRoutesDeps extends ReturningLimits, JoinCheckDeps {
   readonly issuer: Issuer;
   readonly clock: Clock;
   readonly timers: Timers;
+  readonly log: Log;
   readonly limits: Limits;
   /** Whether another server has a session with the host. */
   isElsewhere(host: string): Promise<boolean>;
@@ -95,6 +94,7 @@ const readinessBody: z.ZodType<ReadinessRequest> = z.object({
 
 export function agentRoutes(deps: AgentRoutesDeps) {
   const { store, mesh, hub, issuer, clock } = deps;
+  const returns = new HostReturns(deps);
   return new Hono<{ Bindings: Bindings }>()
     .post("/v1/join", bounded(BODY_BYTES_MAX), (c) => join(c, deps))
     .get("/v1/self", async (c) => {
@@ -108,7 +108,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
     .get("/v1/membership", (c) => membershipResponse(c, deps))
     .delete("/v1/self", (c) => leave(c, deps))
     .post("/v1/certificates", bounded(BODY_BYTES_MAX), async (c) => {
-      if (c.env.peer.is === "expired") return issueToReturning(c, deps, c.env.peer);
+      if (c.env.peer.is === "expired") return issueToReturning(c, deps, returns, c.env.peer);
       const host = await hostOf(c.env.peer, issuer.trustDomain, store);
       if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
       const { name } = host.value;
@@ -296,6 +296,7 @@ async function membershipResponse(
 async function issueToReturning(
   c: Context<{ Bindings: Bindings }>,
   deps: AgentRoutesDeps,
+  returns: HostReturns,
   peer: Extract<Peer, { is: "expired" }>,
 ): Promise<Response> {
   const body = await readBody(c, certificateBody); // Read the body first: see readHostsBody().
@@ -320,9 +321,8 @@ async function issueToReturning(
       hint: "renew only that certificate first, then the others",
     });
   // Audited, because a clone of this host's disk would return the same way.
-  const back = recordHostReturn(host.name, issuedAtMs, whereText(remoteAddress));
-  const changed = await deps.mesh.changeHosts(`host/${host.name}`, back);
-  if (!changed.ok) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // removed meanwhile
+  const isMember = await returns.record(host.name, issuedAtMs, whereText(remoteAddress));
+  if (!isMember) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // removed meanwhile
   const { identity, certificates } = issued.value;
   const trustBundle = deps.issuer.trustBundle;
   return c.json({

@@ -1,8 +1,17 @@
 // Tests real agents and a server on full disks, and a host that lost its snapshot (ADR 95). The
 // state directories of agent b and of the server are small tmpfs mounts.
+
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { spawnSync } from "node:child_process";
-import { mkdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
+import {
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  truncateSync,
+  writeFileSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
 import { fullTierTest } from "../../support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
@@ -12,24 +21,28 @@ setDefaultTimeout(120_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("full disks"));
 const test = fullTierTest(can);
 const mounts: string[] = [];
-const serverArgs = ["--certificate-lifetime", "10"];
+const serverArgs = ["--certificate-lifetime", "24"];
 let mesh: Mesh;
 
 beforeAll(async () => {
   if (!can) return;
   mesh = await Mesh.up([], [], serverArgs, undefined, async (hosts) => {
     for (const name of ["agent-b", "server"]) {
-      const path = `${hosts.directory}/state-${name}`;
-      mkdirSync(path);
+      // Outside the hosts' directory, which a failed start removes.
+      const path = mkdtempSync(`${tmpdir()}/ironmesh-disk-`);
       const options = ["-t", "tmpfs", "-o", "size=8m,mode=0700", "tmpfs", path];
       if (spawnSync("mount", options).status !== 0) throw new Error(`cannot mount ${path}`);
       mounts.push(path);
+      symlinkSync(path, `${hosts.directory}/state-${name}`);
     }
   });
 });
 afterAll(async () => {
-  for (const path of mounts) spawnSync("umount", ["--lazy", path]);
   await mesh?.down();
+  for (const path of mounts) {
+    spawnSync("umount", ["--lazy", path]);
+    rmSync(path, { recursive: true });
+  }
 });
 
 /** Returns the function that frees the space again. */
@@ -37,6 +50,11 @@ function fill(name: string): () => void {
   const path = `${mesh.stateOf(name)}/filler`;
   expect(() => writeFileSync(path, new Uint8Array(8 << 20))).toThrow("ENOSPC");
   return () => rmSync(path);
+}
+
+function storedUntilMs(host: string): number {
+  const file = `${mesh.stateOf(`agent-${host}`)}/identities/ironmesh-system@host.${host}.json`;
+  return JSON.parse(readFileSync(file, "utf8")).notAfterMs;
 }
 
 const codeOf = async (path: string): Promise<string | undefined> =>
@@ -63,9 +81,7 @@ spec:
 test("a host with a full disk serves beyond its stored certificates, and returns after a crash", async () => {
   await untilServed();
   const free = fill("agent-b");
-  const file = `${mesh.stateOf("agent-b")}/identities/ironmesh-system@host.b.json`;
-  const storedUntilMs = (): number => JSON.parse(readFileSync(file, "utf8")).notAfterMs;
-  while (Date.now() < storedUntilMs() + 5_000) expect(await codeOf("/")).toBe("200");
+  while (Date.now() < storedUntilMs("b") + 2_000) expect(await codeOf("/")).toBe("200");
   expect(await mesh.metric("b", "ironmesh_state_write_failed")).toBe(1);
   expect((await mesh.check("b")).stdout).toContain("the disk is full (ENOSPC)");
   expect(await mesh.meshctl("status")).toContain("NOT STORED");
@@ -77,22 +93,27 @@ test("a host with a full disk serves beyond its stored certificates, and returns
     "the agent stores its state",
     async () => (await mesh.metric("b", "ironmesh_state_write_failed")) === 0,
   );
-  expect(storedUntilMs()).toBeGreaterThan(Date.now());
+  expect(storedUntilMs("b")).toBeGreaterThan(Date.now());
 });
 
-test("a server with a full disk reports it, restarts, and renews certificates", async () => {
+test("a server with a full disk reports it, restarts, and readmits hosts whose certificates expired", async () => {
   const free = fill("server");
   await expect(mesh.apply(deny("/other"))).rejects.toThrow("the config server's disk is full");
   await mesh.kill("server");
   spawnSync("sh", ["-c", `cat /dev/zero >>${mesh.stateOf("server")}/filler`]);
-  const issued = (): number => mesh.log("agent-a").split("certificate issued").length;
-  const before = issued();
-  serverArgs.length = 0; // the later tests keep the server down for more than ten seconds
+  await eventually(
+    "the certificate of a expires",
+    () => Date.now() > storedUntilMs("a") + 1_000,
+    30_000,
+  );
+  serverArgs.length = 0; // the later tests keep the server down for longer
   mesh.startServer();
-  await eventually("agent a renews a certificate", () => issued() > before, 30_000);
-  free();
-  await mesh.apply(deny("/other"));
   await untilServed();
+  free();
+  await eventually("the audit has the return", async () =>
+    (await mesh.meshctl("audit")).includes("host a came back"),
+  );
+  await mesh.apply(deny("/other"));
 });
 
 test("a host that lost its snapshot keeps its ports closed, also after a boot without a server", async () => {
