@@ -4,7 +4,6 @@
 import { RE2Set } from "re2js";
 import { toByteString } from "../../base/bytes.ts";
 import { messageOf } from "../../base/errors.ts";
-import { isMapping, type Mapping } from "./document.ts";
 
 const REGEX_LENGTH_MAX = 1_024;
 /** In instructions, as programSizeOf() counts them. */
@@ -41,15 +40,17 @@ export function regexSizeIn(spec: unknown): number {
   const pending = [spec];
   while (pending.length > 0 && sum <= REGEX_SIZE_SUM_MAX) {
     const value = pending.pop();
-    if (isMapping(value)) for (const pattern of patternsOf(value)) sum += sizeInSum(pattern);
-    if (typeof value === "object" && value !== null)
-      for (const inner of Object.values(value)) pending.push(inner);
+    if (typeof value !== "object" || value === null) continue;
+    for (const pattern of patternsOf(value as Fields)) sum += sizeInSum(pattern);
+    for (const inner of Object.values(value)) pending.push(inner);
   }
   return sum;
 }
 
+type Fields = Readonly<Record<string, unknown>>;
+
 /** The fields of Istio's StringMatch and RegexRewrite, and of the Gateway API's matches. */
-const patternsOf = ({ regex, match, type, value, service, method }: Mapping): readonly unknown[] =>
+const patternsOf = ({ regex, match, type, value, service, method }: Fields): readonly unknown[] =>
   type === "RegularExpression" ? [value, service, method] : [regex, match];
 
 /** A pattern that regexReason() rejects without parsing counts as no more than the largest. */
