@@ -1,11 +1,12 @@
 // The data plane of one thread: admits accepted connections and dispatches them to the inbound,
 // outbound or gateway path. Each connection starts with the snapshot that is current at that time.
 // Also implements draining.
+
+import { isVirtual } from "../base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "../base/net/net.ts";
 import { PolicyLog } from "../observe/logs/policy-log.ts";
 import type { Counter } from "../observe/metrics/series.ts";
 import type { Cluster } from "../policy/clusters.ts";
-import { isVirtual } from "../policy/match/address-block.ts";
 import { isViaGateway } from "../policy/networks.ts";
 import type { ResolvedHost } from "../policy/resolved-hosts.ts";
 import type { Snapshot } from "../policy/snapshot.ts";

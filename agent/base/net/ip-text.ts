@@ -71,5 +71,12 @@ export const isLinkLocal = (address: string): boolean => /^fe[89ab]/.test(addres
 export const isLoopback = (address: string): boolean =>
   address === "::1" || address.startsWith("127.");
 
+/**
+ * True for a canonical address (RFC 5952) in the mesh's virtual IP ranges, 240.240.0.0/16 and
+ * 2001:2::/48. Only services have such addresses.
+ */
+export const isVirtual = (address: string): boolean =>
+  /^(?:240\.240\.|2001:2:(?::|0:))/.test(address);
+
 /** Rewrites an IPv4-mapped IPv6 end in plain IPv4 notation. */
 export const unmapped = (end: string): string => end.replace(/^\[::ffff:([\d.]+)\]/, "$1");

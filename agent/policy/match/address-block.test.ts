@@ -1,7 +1,7 @@
 // Tests address classification and CIDR matching.
 import { expect, test } from "bun:test";
-import { isLoopback } from "../../base/net/ip-text.ts";
-import { addressBlocks, canonicalAddress, isVirtual } from "./address-block.ts";
+import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
+import { addressBlocks, canonicalAddress } from "./address-block.ts";
 
 test("virtual IPs are distinguished from all other addresses", () => {
   for (const address of ["240.240.0.1", "240.240.255.9", "2001:2::1", "2001:2:0:1::9"])

@@ -54,10 +54,3 @@ function parseBlock(text: string): readonly [Parsed, number] | undefined {
   const bits = Number(text.slice(slash + 1));
   return Number.isInteger(bits) && bits >= 0 && bits <= width ? [base, bits] : undefined;
 }
-
-/**
- * True for a canonical address (RFC 5952) in the mesh's virtual IP ranges, 240.240.0.0/16 and
- * 2001:2::/48. Only services have such addresses.
- */
-export const isVirtual = (address: string): boolean =>
-  /^(?:240\.240\.|2001:2:(?::|0:))/.test(address);

@@ -1,6 +1,7 @@
 // Checks whether a program listens at a destination, to give connect() the result that it would
 // have without a mesh.
 
+import { isVirtual } from "../../base/net/ip-text.ts";
 import type { DialTarget } from "../../base/net/net.ts";
 import type {
   ConnectResult,
@@ -8,7 +9,6 @@ import type {
   PendingConnect,
 } from "../../base/net/pending-connect.ts";
 import type { InboundAt } from "../../policy/lookup/tables.ts";
-import { isVirtual } from "../../policy/match/address-block.ts";
 import type { Destination } from "../../policy/routing.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
 import { isDown } from "../../resilience/host-health.ts";

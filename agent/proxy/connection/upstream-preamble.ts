@@ -2,7 +2,7 @@
 // or a tunnel request to a forward proxy (RFC 9110 9.3.6). The dialling code gets the connection
 // afterwards. A rejected tunnel counts as a failed dial.
 import { bytesOf } from "../../base/bytes.ts";
-import { isLoopback } from "../../base/net/ip-text.ts";
+import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
 import type {
   CloseReason,
   DialTarget,
@@ -11,7 +11,6 @@ import type {
   StreamHandler,
 } from "../../base/net/net.ts";
 import type { Preamble } from "../../policy/clusters.ts";
-import { isVirtual } from "../../policy/match/address-block.ts";
 import { HEAD_LIMITS, ResponseHead } from "../../protocol/http1/head.ts";
 import { InterimAllowance } from "../../protocol/http1/interim.ts";
 import { NEED_MORE } from "../../protocol/http1/parse-error.ts";

@@ -1,11 +1,12 @@
 // Builds the view of a snapshot's cluster for one local identity: the address and dial settings of
 // each endpoint.
+
+import { isVirtual } from "../../base/net/ip-text.ts";
 import type { DialTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
 import type { Cluster, Endpoint } from "../../policy/clusters.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import { ownRoute } from "../../policy/lookup/own-route.ts";
 import type { InboundAt } from "../../policy/lookup/tables.ts";
-import { isVirtual } from "../../policy/match/address-block.ts";
 import { isNameBelow } from "../../policy/match/hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { groupsFor } from "../../resilience/localities.ts";

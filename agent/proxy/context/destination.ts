@@ -1,11 +1,12 @@
 // Resolves the original destination of an outbound connection to a service, an endpoint or an
 // egress listener.
+
+import { isVirtual } from "../../base/net/ip-text.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import type { Party } from "../../observe/metrics/request-metrics.ts";
 import { defaultTcpRoute } from "../../policy/default-route.ts";
 import type { EgressListener } from "../../policy/local-workload.ts";
 import { portOf, type ServiceAt } from "../../policy/lookup/service-names.ts";
-import { isVirtual } from "../../policy/match/address-block.ts";
 import type { Service, ServicePort } from "../../policy/snapshot.ts";
 import { type ForwardPlan, plainPlan } from "../http/request/traffic-plan.ts";
 import type { Target } from "../upstream/http-upstream.ts";

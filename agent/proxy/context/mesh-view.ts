@@ -2,6 +2,7 @@
 // identity may dial. A new view is built for each snapshot. The clusters and their connections
 // persist in the ClusterCache.
 
+import { isVirtual } from "../../base/net/ip-text.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import type { Slots } from "../../base/slots.ts";
 import { taskWorkloadOf } from "../../base/task-mark.ts";
@@ -15,7 +16,6 @@ import {
 import type { EgressListener, SidecarScope } from "../../policy/local-workload.ts";
 import { hostOf, type ServiceAt } from "../../policy/lookup/service-names.ts";
 import { type InboundAt, Tables } from "../../policy/lookup/tables.ts";
-import { isVirtual } from "../../policy/match/address-block.ts";
 import type { Labels } from "../../policy/match/labels.ts";
 import type { Destination, HttpRoute } from "../../policy/routing.ts";
 import { hiddenKey, type Snapshot } from "../../policy/snapshot.ts";

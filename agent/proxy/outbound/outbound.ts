@@ -1,9 +1,10 @@
 // The outbound path for connections of local processes: resolves the destination service, detects
 // the protocol, and hands over to HTTP routing or the TCP relay.
+
+import { isVirtual } from "../../base/net/ip-text.ts";
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import type { Protocol } from "../../policy/local-workload.ts";
-import { isVirtual } from "../../policy/match/address-block.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
 import type { Tracing } from "../../policy/telemetry.ts";

@@ -1,7 +1,8 @@
 // Resolves the original destination of datagrams to a cluster or a local workload port.
+
+import { isVirtual } from "../../base/net/ip-text.ts";
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import { reachedPort } from "../../policy/authz/clauses.ts";
-import { isVirtual } from "../../policy/match/address-block.ts";
 import { type Arrival, dialledAddress, type Inbound } from "../context/arrival.ts";
 import { endpointPlan } from "../context/destination.ts";
 import type { ClientView, MeshView } from "../context/mesh-view.ts";

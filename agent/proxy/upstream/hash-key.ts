@@ -1,11 +1,10 @@
 // Computes the hash for a DestinationRule's consistentHash from a client or a request. Undefined
 // means that there is nothing to hash, so any endpoint may be used, as in Envoy.
 import type { Random } from "../../base/clock.ts";
-import { isLoopback } from "../../base/net/ip-text.ts";
+import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
 import type { HashBy } from "../../policy/clusters.ts";
 import { cookiesNamed } from "../../policy/jwt/token-locations.ts";
 import { queryValueOf } from "../../policy/lookup/match-route.ts";
-import { isVirtual } from "../../policy/match/address-block.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { keyHash } from "../../resilience/consistent-hash.ts";
 

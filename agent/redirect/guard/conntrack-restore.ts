@@ -9,13 +9,12 @@
 // redirect, so the kernel changes the port of the later one. The agent's threads remember each
 // original destination.
 
-import { isLoopback } from "../../base/net/ip-text.ts";
+import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { ConntrackSocket, End, TrackedConnection } from "../../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { RESERVED_CALLER } from "../../os/sys/marks.ts";
 import type { RedirectedCall, ReportedCalls } from "../../os/tcp/original-destinations.ts";
-import { addressBlocks } from "../../policy/match/address-block.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { elementOf, readOlder } from "./older-connections.ts";
 import {
@@ -123,7 +122,6 @@ function guardedBy({ guard, endpoints }: GuardedPlan, own: readonly string[]) {
       ),
     );
   const [guarded, conflicts] = [tcpKeys(endpoints), tcpKeys(guard.portConflicts)];
-  const virtual = addressBlocks([guard.vip4, guard.vip6]);
   const isOwn = (address: string): boolean => isLoopback(address) || own.includes(address);
   return ({ to }: Caller): boolean =>
     !conflicts.has(keyOf(to)) &&
@@ -131,7 +129,7 @@ function guardedBy({ guard, endpoints }: GuardedPlan, own: readonly string[]) {
     to.address !== RESERVED_CALLER.ip &&
     to.address !== RESERVED_CALLER.ip6 &&
     (guarded.has(keyOf(to)) ||
-      virtual.has(to.address) ||
+      isVirtual(to.address) ||
       (guard.tcpPorts.includes(to.port) && isOwn(to.address)));
 }
 

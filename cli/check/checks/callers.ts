@@ -1,8 +1,8 @@
 // Checks the programs that call mesh services: whether their connections can be redirected, and are
 // attributed to the right workload.
 
+import { isVirtual } from "../../../agent/base/net/ip-text.ts";
 import { addressesOf } from "../../../agent/policy/clusters.ts";
-import { isVirtual } from "../../../agent/policy/match/address-block.ts";
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
 

@@ -1,5 +1,7 @@
 // The router of outbound and gateway requests: finds the route, injects faults, and picks the
 // destination. An outbound request is routed by the dialled service, by its Host, or as passthrough.
+
+import { isVirtual } from "../../../base/net/ip-text.ts";
 import type { OriginalDestination, Stream } from "../../../base/net/net.ts";
 import { defaultHttpRoute } from "../../../policy/default-route.ts";
 import type { EgressListener } from "../../../policy/local-workload.ts";
@@ -9,7 +11,6 @@ import {
   routesByClaims,
   routeTcp,
 } from "../../../policy/lookup/match-route.ts";
-import { isVirtual } from "../../../policy/match/address-block.ts";
 import type {
   Destination,
   Fault,

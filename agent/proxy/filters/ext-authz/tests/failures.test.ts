@@ -169,7 +169,8 @@ test("buffered bodies of one caller leave capacity for another", () => {
     client.send(almost);
   }
   hop.pass(10);
-  expect(greedy.filter(({ text }) => text.startsWith("HTTP/1.1 503"))).toHaveLength(3);
+  // Of 64 MiB, one caller gets as much as stays free after its namespace's reserve: 30 MiB.
+  expect(greedy.filter(({ text }) => text.startsWith("HTTP/1.1 503"))).toHaveLength(4);
   const modest = hop.dial("10.0.0.8");
   hop.send(post(`content-length: ${mebibyte}`), modest);
   modest.send(almost);
