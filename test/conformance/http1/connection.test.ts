@@ -80,9 +80,9 @@ describe("RFC 9112 9.3: persistence", () => {
 
   test("9.3 a local reply before the request body arrives closes the connection", () => {
     const hop = new Hop(respondEach(OK));
-    hop.mesh.swapClient({ services: [] });
+    hop.send("POST / HTTP/1.1\r\n"); // The change would close an idle connection.
     hop.mesh.swapClient({ outboundPolicy: "registry_only", services: [] });
-    hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n").send(GET);
+    hop.send("host: a\r\ncontent-length: 1000\r\n\r\n").send(GET);
     expect(hop.statuses).toHaveLength(1);
     expect(hop.client.text).toContain("connection: close\r\n");
     expect(hop.isOver).toBe(true);
