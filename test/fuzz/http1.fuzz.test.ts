@@ -5,6 +5,7 @@
 // corpus/http1-codec.json as a regression test.
 // Run: bun test test/fuzz
 import { expect, test } from "bun:test";
+import { toByteString } from "../../agent/base/bytes.ts";
 import { BodyReader } from "../../agent/protocol/http1/body.ts";
 import { editInPlace, editInto } from "../../agent/protocol/http1/edit.ts";
 import { HEAD_LIMITS, RequestHead, ResponseHead } from "../../agent/protocol/http1/head.ts";
@@ -70,7 +71,7 @@ function editedHead(head: RequestHead | ResponseHead): string {
 
 /** Built from the offsets that policy matches on. */
 const pathAndQuery = (head: RequestHead): string =>
-  head.queryStart > head.pathEnd ? `${head.path}?${head.query}` : head.path;
+  toByteString(head.queryStart > head.pathEnd ? `${head.path}?${head.query}` : head.path);
 
 function keptFields(head: RequestHead | ResponseHead): string[] {
   const kept: string[] = [];
@@ -103,7 +104,7 @@ function forwardOne(
   const isEnded = bodyEnd === NEED_MORE ? reader.end() : bodyEnd >= 0;
   if (!isEnded) return undefined;
   const next = bodyEnd === NEED_MORE ? end : bodyEnd;
-  const fields = keptFields(head);
+  const fields = keptFields(head).map(toByteString);
   const line =
     head instanceof RequestHead ? [head.method, pathAndQuery(head)] : [String(head.status)];
   const out = editedHead(head) + latin1(bytes.subarray(headEnd, next));
