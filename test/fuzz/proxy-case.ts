@@ -325,9 +325,12 @@ class RequestsByRecord {
   of(record: Record<string, unknown>): Seen[] {
     const id = record["request_id"];
     if (record["upstream_cluster"] === undefined || id === undefined) return [];
-    return this.#seen.filter(({ request }) => idOf(request) === id);
+    return this.#seen.filter(({ request }) => asciiOf(idOf(request)) === asciiOf(id));
   }
 }
+
+/** The log decodes UTF-8 and replaces invalid bytes, whereas the app's bytes are in Latin-1. */
+const asciiOf = (id: unknown): string => String(id).replace(/[\x80-\uffff]+/g, "?");
 
 /** Strips leading interim responses, and checks that the app sent each. */
 function takeInterims(text: string, tries: readonly Seen[]): string {
