@@ -237,8 +237,11 @@ test("an agent that cannot write uses new versions and certificates, and passes 
   expect(successor.held).toContain(reviews);
   expect(successor.control.applier.unstoredFrom).toBe(0);
   await inherited.flush();
-  await eventually("the successor connects", async () =>
-    (await client.status()).hosts.some((one) => one.name === "vm-k" && one.isConnected),
+  // Its first report may date from before the flush.
+  await eventually("the successor reports that it has stored everything", async () =>
+    (await client.status()).hosts.some(
+      (one) => one.name === "vm-k" && one.isConnected && one.storageProblem === undefined,
+    ),
   );
   await wait();
   await successor.control.stop();
