@@ -65,16 +65,18 @@ interface KindInfo {
    * The fail-closed form of a resource that has an unsupported field:
    * - `drop`: the agent ignores the whole resource.
    * - `custom`: a function in policy/fail-closed/closed-form.ts rewrites it.
-   * - `unchecked`: agents do not announce the kind's fields, and use those that they support.
+   *
+   * Every kind that agents receive has one.
    */
-  readonly ifFieldUnsupported: "drop" | "custom" | "unchecked";
+  readonly ifFieldUnsupported?: "drop" | "custom";
 }
 
 type Row = KindInfo &
   (
     | Required<Pick<KindInfo, "rootSelector">>
     | { appliesTo: Exclude<KindInfo["appliesTo"], "workloads"> }
-  );
+  ) &
+  (Required<Pick<KindInfo, "ifFieldUnsupported">> | { sentTo: "none" });
 
 const NETWORKING = { group: "networking.istio.io", versions: ["v1", "v1beta1", "v1alpha3"] };
 const SECURITY = { group: "security.istio.io", versions: ["v1", "v1beta1"] };
@@ -141,7 +143,7 @@ const TABLE = {
     role: "admin",
     recompiles: "custom",
     ifUnsupported: "ignore",
-    ifFieldUnsupported: "unchecked",
+    ifFieldUnsupported: "custom",
   },
   WorkloadEntry: {
     ...NETWORKING,
@@ -153,7 +155,7 @@ const TABLE = {
     role: "admin",
     recompiles: "targets",
     ifUnsupported: "ignore",
-    ifFieldUnsupported: "unchecked",
+    ifFieldUnsupported: "drop",
   },
   WorkloadGroup: {
     ...NETWORKING,
@@ -165,7 +167,6 @@ const TABLE = {
     role: "admin",
     recompiles: "all",
     ifUnsupported: "ignore",
-    ifFieldUnsupported: "unchecked",
   },
   Sidecar: {
     ...NETWORKING,
@@ -177,7 +178,7 @@ const TABLE = {
     role: "writer",
     recompiles: "custom",
     ifUnsupported: "ignore",
-    ifFieldUnsupported: "unchecked",
+    ifFieldUnsupported: "custom",
   },
   ProxyConfig: {
     group: NETWORKING.group,
@@ -191,7 +192,7 @@ const TABLE = {
     role: "admin",
     recompiles: "targets",
     ifUnsupported: "ignore",
-    ifFieldUnsupported: "unchecked",
+    ifFieldUnsupported: "drop",
   },
   PeerAuthentication: {
     ...SECURITY,
@@ -318,7 +319,6 @@ const TABLE = {
     role: "admin",
     recompiles: "all",
     ifUnsupported: "deny",
-    ifFieldUnsupported: "unchecked",
   },
   KubernetesGateway: {
     ...GATEWAY_API,
@@ -343,7 +343,7 @@ const TABLE = {
     role: "admin",
     recompiles: "named",
     ifUnsupported: "ignore",
-    ifFieldUnsupported: "unchecked",
+    ifFieldUnsupported: "custom",
   },
   HTTPRoute: { ...ROUTE, versions: GATEWAY_API.versions, plural: "httproutes" },
   ReferenceGrant: {

@@ -1,5 +1,6 @@
 // Tests the fail-closed forms of resources with fields that an agent does not support.
 import { describe, expect, test } from "bun:test";
+import { hostOf } from "../../../test/support/policy/guarded-host.ts";
 import { parseResource } from "../../api/parse-resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
@@ -438,4 +439,83 @@ test("a RequestAuthentication with an unknown part denies all callers of its wor
       [path],
     ]);
   }
+});
+
+const networking = (kind: string, spec: unknown) => at(kind, spec, "networking.istio.io/v1");
+
+describe("a ServiceEntry or WorkloadEntry with an unknown field leads to no endpoint", () => {
+  const entry = { hosts: ["db.example"], ports: [{ number: 5432, name: "tcp" }] };
+  const selecting = { ...entry, resolution: "STATIC", workloadSelector: { labels: { app: "db" } } };
+  const machine = { address: "10.9.0.1", labels: { app: "db" } };
+  /** The clusters of the entry that can reach something. */
+  const reachable = (spec: object, workloadEntry: object = machine): string[] => {
+    const host = hostOf([
+      networking("ServiceEntry", spec),
+      networking("WorkloadEntry", workloadEntry),
+    ]);
+    const clusters = host.clusters.filter(({ name }) => name.includes("db.example"));
+    expect(clusters).not.toEqual([]);
+    return clusters
+      .filter((one) => one.endpoints.length > 0 || one.isOriginalDst)
+      .map((one) => one.name);
+  };
+
+  test.each([
+    ["the original destination", entry],
+    ["its own name", { ...entry, resolution: "DNS" }],
+    ["listed endpoints", { ...entry, resolution: "STATIC", endpoints: [machine] }],
+    ["selected machines", selecting],
+  ])("%s", (_, spec) => {
+    expect(reachable(spec)).not.toEqual([]);
+    expect(reachable({ ...spec, clients: ["a"] })).toEqual([]);
+  });
+
+  test("the machine's own field", () => {
+    expect(reachable(selecting, { ...machine, requiresTls: true })).toEqual([]);
+  });
+
+  test("the ports of the selected workloads stay guarded", () => {
+    const workloadSelector = { labels: { app: "reviews" }, expressions: [] };
+    const { workloads } = hostOf([networking("ServiceEntry", { ...selecting, workloadSelector })]);
+    const guarded = workloads.filter(({ ports }) => ports.some((one) => one.appPort === 5432));
+    expect(guarded.map(({ name }) => name)).toEqual(["reviews"]);
+  });
+});
+
+test("a Sidecar closes the direction that has an unknown field, or both", () => {
+  const close = (spec: object) => {
+    const closed = failClosedForm(networking("Sidecar", spec));
+    expect(parseResource(closed.document)).toMatchObject({ ok: true });
+    return specOf(closed);
+  };
+  const listener = { port: { number: 443, protocol: "HTTPS" }, defaultEndpoint: "127.0.0.1:80" };
+  const [ingress, egress] = [[listener], [{ hosts: ["./*"] }]];
+  const noIngress = { ingress: [{ port: { number: 443 }, defaultEndpoint: "unix:///dev/null" }] };
+  const noEgress = {
+    egress: [{ hosts: ["~/*"] }],
+    outboundTrafficPolicy: { mode: "REGISTRY_ONLY" },
+  };
+  const tls = { mode: "MUTUAL", clientIssuers: ["a"] };
+  expect(close({ ingress: [{ ...listener, tls }], egress })).toEqual({ ...noIngress, egress });
+  expect(close({ ingress, egress: [{ hosts: ["*/*"], notHosts: ["a/*"] }] })).toEqual({
+    ingress,
+    ...noEgress,
+  });
+  expect(close({ ingress, outboundTrafficPolicy: { mode: "ASK" } })).toEqual({
+    ingress,
+    ...noEgress,
+  });
+  expect(close({ ingress, egress, during: "night" })).toEqual({ ...noIngress, ...noEgress });
+  const labels = { app: "a" };
+  expect(close({ ingress, workloadSelector: { labels, expressions: [] } })).toEqual({
+    workloadSelector: { labels },
+    ...noIngress,
+    ...noEgress,
+  });
+});
+
+test("a GatewayClass with an unknown field gets a controller that no host is", () => {
+  const spec = { controllerName: "ironmesh.dev/gateway-controller", parametersRef: { name: "a" } };
+  const closed = failClosedForm(at("GatewayClass", spec, "gateway.networking.k8s.io/v1"));
+  expect(specOf(closed)).toEqual({ controllerName: "ironmesh.dev/unsupported" });
 });

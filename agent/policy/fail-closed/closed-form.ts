@@ -17,6 +17,7 @@ import {
   restrictsNoAccess,
 } from "./closed-policies.ts";
 import { closedDestinationRule, closedVirtualService } from "./closed-routing.ts";
+import { closedServiceEntry, closedSidecar } from "./closed-services.ts";
 import { closedTokens } from "./closed-tokens.ts";
 import {
   type Capabilities,
@@ -108,6 +109,7 @@ function closeKind(
     // An unknown part of a route or listener may restrict clients. A dropped one admits none.
     return reader.count === 0 ? document : undefined;
   }
+  // Only the server reads the other kinds.
   return withObjectSpec(() => document)(document, reader, path);
 }
 
@@ -165,6 +167,18 @@ const CLOSERS: Readonly<Record<KindWith<"ifFieldUnsupported", "custom">, Closer>
   DestinationRule: withObjectSpec((document, reader, path) =>
     withSpec(document, closedDestinationRule(document.spec, reader, path)),
   ),
+  ServiceEntry: withObjectSpec((document, reader, path) =>
+    withSpec(document, closedServiceEntry(document.spec, reader, path)),
+  ),
+  Sidecar: withObjectSpec((document, reader, path) => ({
+    ...document,
+    spec: closedSidecar(document.spec, reader, path),
+  })),
+  // A Gateway whose class is dropped would be served. One whose class has a foreign controller is not.
+  GatewayClass: (document, reader, path) => {
+    reader.read(document.spec, path);
+    return { ...document, spec: { controllerName: "ironmesh.dev/unsupported" } };
+  },
   BackendTLSPolicy: withObjectSpec((document, reader, path) => {
     reader.read(document.spec, path);
     return reader.count === 0 ? document : { ...document, spec: closedBackendTls(document.spec) };

@@ -165,8 +165,12 @@ export function closedMeshConfig(
   const leftOut = REPORTING_FIELDS.filter((name) => isMapping(spec) && spec[name] !== known[name]);
   if (reader.count > leftOut.length && !restrictsNoAccess(spec)) return undefined;
   const { outboundTrafficPolicy: outbound, extensionProviders: providers } = known;
+  const { defaultProviders: defaults } = known;
   return {
     ...known,
+    ...(defaults === undefined
+      ? {}
+      : { defaultProviders: reader.read(defaults, path.in("defaultProviders")) }),
     ...(outbound === undefined
       ? {}
       : { outboundTrafficPolicy: readOutboundPolicy(outbound, reader, path) }),

@@ -113,6 +113,8 @@ export function closedDestinationRule(
 ): unknown {
   const known = reader.read(spec, path);
   readPolicy(known["trafficPolicy"], reader, path.in("trafficPolicy"));
+  if (known["workloadSelector"] !== undefined)
+    reader.read(known["workloadSelector"], path.in("workloadSelector"));
   const at = path.in("subsets");
   const subsets = known["subsets"] === undefined ? [] : reader.list(known["subsets"], at);
   const read = subsets.map((subset, i) => {

@@ -65,11 +65,12 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
   [/^VirtualService\.tcp\.match\.sourceSubnet$/, "string"],
   [/^Workload\.(ports|probe)$|^Rollout\.(from|to)$|^Telemetry\.selector$/, "mapping"],
   [/^Workload\.(hosts|services|process\.cgroups)$/, "list"],
-  [/^Rollout\.steps$|^(Telemetry|ReferenceGrant)\.\w+$/, "list"],
+  [/^Rollout\.steps$|^Telemetry\.\w+$/, "list"],
   [/^MeshConfig\.extensionProviders\.envoyExtAuthzGrpc$/, "authority"],
   [/^MeshConfig\.extensionProviders\.envoyExtAuthzHttp$/, "httpAuthority"],
   [/^MeshConfig\.extensionProviders\.(envoyFileAccessLog|envoyOtelAls|syslog)$/, "mapping"],
   [/^MeshConfig\.extensionProviders\.(prometheus|opentelemetry)$/, "mapping"],
+  [/^Sidecar\.(inboundConnectionPool|ingress\.connectionPool)$/, "mapping"],
   [/^Gateway\.servers$/, "gatewayServers"],
   [/^(KubernetesGateway|ListenerSet)\.listeners$/, "listeners"],
   [/^KubernetesGateway\.infrastructure$/, "infrastructure"],
@@ -137,7 +138,7 @@ const CANDIDATES: Readonly<Record<string, readonly Candidate[]>> = {
   string: [
     { form: "string", accepts: [""] },
     { form: "time", accepts: ["1m"], rejects: ["a", "0s"] },
-    { form: "block", accepts: ["10.0.0.0/8"], rejects: ["a", "/a"] },
+    { form: "block", accepts: ["10.0.0.0/8"], rejects: ["a", "/a", "a/a"] },
     { form: "text" },
   ],
   array: [

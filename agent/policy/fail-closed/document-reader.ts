@@ -129,14 +129,22 @@ export class DocumentReader {
     );
   }
 
-  /** Like `read`, and also records the unsupported parts of nested mappings and lists. */
-  readDeep(value: unknown, path: FieldPath): void {
-    for (const [name, inner] of Object.entries(this.read(value, path))) {
+  /**
+   * Like `read`, for nested mappings and lists too. A value that is fully supported keeps its
+   * identity.
+   */
+  readDeep(value: unknown, path: FieldPath): Mapping {
+    let known = this.read(value, path);
+    for (const [name, inner] of Object.entries(known)) {
       const at = path.in(name);
       if (inner === undefined || at.field?.fields.size === 0) continue;
-      if (!Array.isArray(inner)) this.readDeep(inner, at);
-      else for (const [i, item] of inner.entries()) this.readDeep(item, at.item(i));
+      const before = this.#count;
+      const read = Array.isArray(inner)
+        ? inner.map((item, i) => this.readDeep(item, at.item(i)))
+        : this.readDeep(inner, at);
+      if (this.#count > before) known = { ...known, [name]: read };
     }
+    return known;
   }
 
   list(value: unknown, path: FieldPath): readonly unknown[] {

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { KIND_SCHEMAS } from "../../api/kind-schemas.ts";
-import { isKind, SUPPORTED_KINDS, typeOf } from "../../api/kinds.ts";
+import { isKind, kindsWith, SUPPORTED_KINDS, typeOf } from "../../api/kinds.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { deriveFields } from "./derive-fields.ts";
 import { Capabilities } from "./document-reader.ts";
@@ -41,7 +41,7 @@ test("schema-fields.ts is up to date: run `npm run generate`", () => {
 // you update this name: test that the field changes traffic. If the old set was released, add it to
 // FIELD_SETS. See docs/development/adding-a-field.md.
 test("the announced fields change only on purpose", () => {
-  expect(OWN_FIELD_SET).toBe("fields@36123aa6");
+  expect(OWN_FIELD_SET).toBe("fields@c182b7c6");
 });
 
 test("an unknown field set grants no fields", () => {
@@ -80,6 +80,36 @@ test("the list has exactly the fields and values that the schemas of security-re
     [...fields.filter((word) => !word.startsWith(`${key}=`)), key, resolved].sort(),
   );
 });
+
+/**
+ * One value for each object of the schema whose fields are announced. It has an unknown field in
+ * that object.
+ */
+function withUnknownField(shape: Shape, path: string): unknown[] {
+  if (!isInside(path)) return [];
+  if (shape.items !== undefined) return withUnknownField(shape.items, path).map((one) => [one]);
+  if (shape.properties === undefined)
+    return withUnknownField(shape.additionalProperties ?? {}, path).map((one) => ({ 80: one }));
+  const nested = Object.entries(shape.properties).flatMap(([name, field]) =>
+    withUnknownField(field, `${path}.${name}`).map((one) => ({ [name]: one })),
+  );
+  return [{ future: true }, ...nested];
+}
+
+test.each(kindsWith("sentTo", "all", "namespace", "hosts"))(
+  "an agent detects an unknown field in every announced object of a %s",
+  (kind) => {
+    const options = { io: "input", unrepresentable: "any", reused: "inline" } as const;
+    const specs = withUnknownField(z.toJSONSchema(KIND_SCHEMAS[kind].spec, options) as Shape, kind);
+    expect(specs).not.toEqual([]);
+    const metadata = { name: "a", namespace: "b" };
+    const missed = specs.filter((spec) => {
+      const { unknown } = failClosedForm({ ...typeOf(kind), metadata, spec });
+      return !unknown.some((path) => path.endsWith(".future"));
+    });
+    expect(missed).toEqual([]);
+  },
+);
 
 test("the schema accepts each listed condition key", () => {
   const words = fields.filter((word) => word.startsWith("AuthorizationPolicy.rules.when.key="));

@@ -155,6 +155,104 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     selector: "labels",
     servers: "gatewayServers",
   },
+  "ServiceEntry": {
+    hosts: "texts",
+    addresses: "list",
+    location: ["MESH_EXTERNAL","MESH_INTERNAL"],
+    resolution: ["NONE","STATIC","DNS","DNS_ROUND_ROBIN","DYNAMIC_DNS"],
+    subjectAltNames: "texts",
+    exportTo: "list",
+  },
+  "ServiceEntry.ports": {
+    number: "port",
+    name: "text",
+    protocol: "text",
+    targetPort: "port",
+  },
+  "ServiceEntry.endpoints": {
+    address: "text",
+    ports: "mapping",
+    labels: "labels",
+    weight: "id",
+    locality: "text",
+    network: "text",
+    serviceAccount: "text",
+  },
+  "ServiceEntry.workloadSelector": {
+    labels: "labels",
+  },
+  "WorkloadEntry": {
+    address: "text",
+    ports: "mapping",
+    labels: "labels",
+    weight: "id",
+    locality: "text",
+    network: "text",
+    serviceAccount: "text",
+  },
+  "Sidecar.workloadSelector": {
+    labels: "labels",
+  },
+  "Sidecar.ingress.port": {
+    number: "port",
+    name: "text",
+    protocol: "text",
+  },
+  "Sidecar.ingress": {
+    captureMode: ["DEFAULT","IPTABLES","NONE"],
+    bind: "text",
+    defaultEndpoint: "text",
+    connectionPool: "mapping",
+  },
+  "Sidecar.ingress.tls": {
+    httpsRedirect: "boolean",
+    mode: ["PASSTHROUGH","SIMPLE","MUTUAL","OPTIONAL_MUTUAL","ISTIO_MUTUAL","AUTO_PASSTHROUGH"],
+    credentialName: "text",
+    credentialNames: "texts",
+    serverCertificate: "text",
+    privateKey: "text",
+    caCertificates: "text",
+    caCertCredentialName: "text",
+    caCertCredentialNames: "texts",
+    caCrl: "text",
+    subjectAltNames: "texts",
+    verifyCertificateHash: "list",
+    verifyCertificateSpki: "list",
+    insecureSkipVerify: "boolean",
+    minProtocolVersion: ["TLS_AUTO","TLSV1_0","TLSV1_1","TLSV1_2","TLSV1_3"],
+    maxProtocolVersion: ["TLS_AUTO","TLSV1_0","TLSV1_1","TLSV1_2","TLSV1_3"],
+    cipherSuites: "list",
+  },
+  "Sidecar.ingress.tls.tlsCertificates": {
+    serverCertificate: "text",
+    privateKey: "text",
+  },
+  "Sidecar.egress.port": {
+    number: "port",
+    name: "text",
+    protocol: "text",
+  },
+  "Sidecar.egress": {
+    captureMode: ["DEFAULT","IPTABLES","NONE"],
+    bind: "text",
+    hosts: "list",
+  },
+  "Sidecar.outboundTrafficPolicy": {
+    mode: ["REGISTRY_ONLY","ALLOW_ANY"],
+  },
+  "Sidecar": {
+    inboundConnectionPool: "mapping",
+  },
+  "ProxyConfig.selector": {
+    matchLabels: "labels",
+  },
+  "ProxyConfig": {
+    concurrency: "id",
+    environmentVariables: "mapping",
+  },
+  "ProxyConfig.image": {
+    imageType: "string",
+  },
   "PeerAuthentication.selector": {
     matchLabels: "labels",
   },
@@ -348,14 +446,24 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     tls: "gatewayTls",
     backendTLS: "backendTls",
   },
+  "GatewayClass": {
+    controllerName: "text",
+    description: "string",
+  },
   "HTTPRoute": {
     parentRefs: "list",
     hostnames: "list",
     rules: "routeRules",
   },
-  "ReferenceGrant": {
-    from: "list",
-    to: "list",
+  "ReferenceGrant.from": {
+    group: "string",
+    kind: "text",
+    namespace: "text",
+  },
+  "ReferenceGrant.to": {
+    group: "string",
+    kind: "text",
+    name: "text",
   },
   "GRPCRoute": {
     parentRefs: "list",

@@ -14,6 +14,8 @@ export interface Rule<Spec> {
   readonly title: string;
   readonly spec: Spec;
   readonly status?: RolloutStatus | undefined;
+  /** The spec is the fail-closed form of a resource that this build supports only in part. */
+  readonly isFailClosed?: true;
 }
 
 /**

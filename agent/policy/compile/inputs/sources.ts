@@ -56,6 +56,7 @@ function rulesOf(kind: Kind, documents: ResourceDocument[]): Rule<unknown>[] {
     title: titleOf(doc),
     spec: specOf(doc, kind),
     ...(doc.status === undefined ? {} : { status: doc.status }),
+    ...(closedFor(doc).length === 0 ? {} : { isFailClosed: true as const }),
   }));
 }
 

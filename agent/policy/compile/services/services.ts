@@ -140,7 +140,8 @@ function sourceOf(
   const isOwn =
     known.isAlone || entry === undefined || host === meshHost(service.name, service.namespace);
   const listed = isOwn ? all : all.filter((one) => picks(entry, one));
-  const own = entry === undefined ? [] : entryEndpoints(entry, host, { ...known, listed });
+  const isReachable = entry !== undefined && entry.isFailClosed !== true;
+  const own = isReachable ? entryEndpoints(entry, host, { ...known, listed }) : [];
   return {
     host,
     name: service.name,
@@ -155,7 +156,7 @@ function sourceOf(
     certificateNames: entry?.spec.subjectAltNames,
     exportTo: entry?.spec.exportTo,
     isOriginalDst:
-      entry !== undefined && (entry.spec.resolution ?? "NONE") === "NONE" && listed.length === 0,
+      isReachable && (entry.spec.resolution ?? "NONE") === "NONE" && listed.length === 0,
     ports: service.ports.flatMap((port) => {
       const read = readPort(port);
       // Agents receive datagrams only through virtual IPs.
