@@ -93,10 +93,13 @@ test("a dead thread's listeners are closed, its queued connections reset and its
   const ports = [await freePort(), await freePort(), await freePort()] as const;
   const { left, die } = await serve(ports);
   const { descriptors, resources } = left;
-  const isMapped = (): boolean =>
-    resources.mappings.some(({ at }) =>
-      readFileSync("/proc/self/maps", "utf8").includes(`${at.toString(16)}-`),
-    );
+  // Whole lines: another address can end in the same digits, or reuse a freed one.
+  const mappings = (): string[] =>
+    readFileSync("/proc/self/maps", "utf8")
+      .split("\n")
+      .filter((line) => resources.mappings.some(({ at }) => Number.parseInt(line, 16) === at));
+  const loopFds = [descriptors.epoll, descriptors.ring].filter((fd) => fd !== undefined);
+  const openLoopFds = (): number[] => loopFds.filter((fd) => existsSync(`/proc/self/fd/${fd}`));
   await die();
   expect([listens(ports[0]), listens(ports[2])]).toEqual([true, true]);
   const client = connect(ports[0], "127.0.0.1");
@@ -104,11 +107,12 @@ test("a dead thread's listeners are closed, its queued connections reset and its
   const ended = new Promise<string | undefined>((resolve) =>
     client.once("error", (error: NodeJS.ErrnoException) => resolve(error.code)),
   );
-  expect(isMapped()).toBe(true);
+  const mapped = mappings();
+  expect(mapped).not.toEqual([]);
+  expect(openLoopFds()).toEqual(loopFds);
   expect(closeLeftBehind(left)).toBe(4);
-  expect(isMapped()).toBe(false);
+  expect(openLoopFds()).toEqual([]);
+  expect(mappings().filter((line) => mapped.includes(line))).toEqual([]);
   expect(await ended).toBe("ECONNRESET");
   expect([listens(ports[0]), listens(ports[2])]).toEqual([false, false]);
-  for (const fd of [descriptors.epoll, descriptors.ring])
-    expect(fd === undefined || existsSync(`/proc/self/fd/${fd}`)).toBe(fd === undefined);
 });
