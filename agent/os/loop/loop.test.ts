@@ -80,25 +80,33 @@ test("a sender that throws is reported once and does not block other senders", a
 
 test("an idle loop keeps iterating after its upkeep ends, so that it does not appear stalled", async () => {
   const loop = new Loop();
-  const endsMs = loop.nowMs() + 3_500;
+  let runsLeft = 3;
   let dueMs = 0;
   loop.upkeep = {
     get dueMs() {
       return dueMs;
     },
     run: () => {
-      dueMs = loop.nowMs() < endsMs ? loop.nowMs() + 200 : Number.POSITIVE_INFINITY;
+      dueMs = --runsLeft > 0 ? loop.nowMs() + 200 : Number.POSITIVE_INFINITY;
     },
   };
-  await loop.start();
-  const iterations: number[] = [];
-  await new Promise<void>((resolve) => {
-    loop.onIterationEnd = () => {
-      if (dueMs === Number.POSITIVE_INFINITY && iterations.push(loop.nowMs()) === 3) resolve();
-    };
-  });
-  loop.stop();
-  expect((iterations[2] as number) - endsMs).toBeLessThan(1_900);
+  const { epoll_wait } = loop.libc;
+  const timeoutsMs: number[] = [];
+  try {
+    await new Promise<void>((resolve) => {
+      const record: typeof epoll_wait = (epoll, events, count, timeoutMs) => {
+        if (runsLeft === 0 && timeoutMs > 0 && timeoutsMs.push(timeoutMs) === 2) resolve();
+        return epoll_wait(epoll, events, count, timeoutMs);
+      };
+      Object.assign(loop.libc, { epoll_wait: record });
+      void loop.start();
+    });
+  } finally {
+    loop.stop();
+    Object.assign(loop.libc, { epoll_wait });
+  }
+  // The stall detector allows 2 s between two signs of life.
+  expect(Math.max(...timeoutsMs)).toBeLessThan(1_000);
 });
 
 test("an event of a closed socket with an open copy does not reach the next owner of its number", async () => {
