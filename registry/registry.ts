@@ -64,6 +64,12 @@ import { OtherServers } from "./peers/other-servers.ts";
 import { ServerPresence } from "./peers/server-presence.ts";
 import type { ManifestSigner } from "./push/batch-signer.ts";
 import { Hub } from "./push/hub.ts";
+import {
+  capabilitiesShareOf,
+  MeshSessions,
+  statusesQuery,
+  statusesShareOf,
+} from "./push/mesh-sessions.ts";
 import { storedPart } from "./sources/part-change.ts";
 import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
@@ -214,16 +220,29 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       outboundPolicy: config.outboundPolicy ?? "allow_any",
     };
     const catalog = new EmbeddedCatalog();
-    const mesh = new Mesh({ settings }, { store, catalog, hub, clock, timers, log, vault });
+    let addresses: HostAddresses | undefined;
+    let catalogLink: ConsulCatalogLink | undefined;
+    const sessionFacts = {
+      hub,
+      members: () => gossip?.members ?? [],
+      flappingAddress: (host: string) => addresses?.flappingAddress(host),
+    };
+    const meshSessions: MeshSessions = new MeshSessions({
+      ...sessionFacts,
+      others,
+      seenByOthers: async () => {
+        const isListed = presence.others.length > 0 && presence.storeFailure === undefined;
+        return (isListed ? await catalogLink?.seenByOthers() : undefined) ?? new Set();
+      },
+    });
+    const mesh = new Mesh({ settings }, { ...deps, store, catalog, hub, meshSessions, vault });
     await mesh.open();
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
-    const steps = new AdoptController({ hub, mesh, store, clock, timers, log });
+    const steps = new AdoptController({ hub, meshSessions, mesh, store, clock, timers, log });
     const adoption = { steps, observations: new Observations(config.stateDir) };
     const keys = rotateGossipKeys(issuer, hub, deps);
     gossip = await joinPool(config, hub, deps);
     let port = 0;
-    let addresses: HostAddresses | undefined;
-    let catalogLink: ConsulCatalogLink | undefined;
     const isElsewhere = async (host: string): Promise<boolean> =>
       (await catalogLink?.seenByOthers())?.has(host) ?? false;
     const returnGraceMs = config.returnGraceMs ?? RETURN_GRACE_DEFAULT_MS;
@@ -263,7 +282,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       secretCodec: secrets,
       order: orderCertificate,
       changeAccess: (compute) => mesh.changeAccess(compute),
-      agents: () => hub.statuses(),
+      hosts: async () => (await meshSessions.statuses(await store.state())).hosts,
       random: new SeededRandom(randomBytes(4).readInt32LE()),
     });
     const sources = new Sources({
@@ -295,6 +314,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       edges,
       traffic,
       others,
+      meshSessions,
+      ownId,
+      ownUrls: () => names.urls(port),
       issuer,
       clock,
       timers,
@@ -402,15 +424,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         isReady: () => presence.storeFailure === undefined,
       }),
     );
-    const sessionFacts = {
-      hub,
-      reports,
-      members: () => gossip?.members ?? [],
-      flappingAddress: (host: string) => addresses?.flappingAddress(host),
-    };
     const topics = {
       ...recorderTopics(recorder),
-      hosts: topic(hostsQuery, ({ only }) => hostShareOf(sessionFacts, only)),
+      hosts: topic(hostsQuery, ({ only }) => hostShareOf({ ...sessionFacts, reports }, only)),
+      statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, sessionFacts)),
+      capabilities: async () => capabilitiesShareOf(hub),
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
       minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
     };

@@ -12,10 +12,11 @@ import {
 } from "../../agent/api/session/upgrades.ts";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+import { CommandFailure } from "../base/failure.ts";
 import { Refusal } from "../client/server-client.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
-import { severalServers } from "./several-servers.ts";
+import { allServers, severalServers } from "./several-servers.ts";
 import { findRegressions } from "./verdict.ts";
 import { planWaves } from "./waves.ts";
 
@@ -178,8 +179,6 @@ test("an upgrade reaches and evaluates hosts on several servers, including one t
   expect(await upgrade({}, {}, [0, 1])).toEqual([undefined, "kept,kept,kept"]);
   const failed = await upgrade({ b: "failing" }, {}, [0, 1]);
   expect(failed).toEqual([expect.stringContaining("b: inbound calls"), "kept,old,old"]);
-  const twice = await upgrade({}, {}, [0, 1, 1]);
-  expect(twice).toEqual([expect.stringContaining("name each server once"), "old,old,old"]);
 });
 
 test("an upgrade order that every server denies fails with that error", async () => {
@@ -208,15 +207,34 @@ test.each([
   expect([exitCode, err]).toEqual([2, expect.stringContaining(message)]);
 });
 
-test("--also-server uses the context's CA and token, and a server that is down stops the upgrade", async () => {
-  const [mesh, directory] = [await ReportingMesh.start(), mkdtempSync(join(tmpdir(), "im-also-"))];
+test("an upgrade finds every server at one of its URLs, and does not start if one is down", async () => {
+  const asked: string[] = [];
+  const find = (servers: string[][]) => {
+    const at = (url: string) =>
+      ({
+        async upgradeServers() {
+          if (url.endsWith("down")) throw new CommandFailure("connection refused", "");
+          return { server: url[0], servers };
+        },
+        async upgrades() {
+          asked.push(url);
+          return { hosts: [] };
+        },
+      }) as never;
+    return allServers(at("balancer"), at);
+  };
+  await (await find([["a1"], ["b-down", "b2"], ["a1"]])).upgrades();
+  expect(asked).toEqual(["a1", "b2"]);
+  await expect(find([["a1"], ["b-down"]])).rejects.toThrow("b-down does not respond");
+});
+
+test("an upgrade with one server uses the context's URL", async () => {
+  const [mesh, directory] = [await ReportingMesh.start(), mkdtempSync(join(tmpdir(), "im-one-"))];
   const how = { env: { IRONMESH_CONFIG: join(directory, "contexts.json") } };
   const { url, caSha256, operatorTokenFile } = mesh.registry;
   await meshctl(["login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile], how);
-  const withServer = (also: string) => meshctl(["upgrade", "--canary", "--also-server", also], how);
-  const [up, down] = [await withServer(url), await withServer("https://127.0.0.1:1")];
+  const done = await meshctl(["upgrade", "--canary"], how);
   await mesh.close();
   rmSync(directory, { recursive: true });
-  expect(up).toMatchObject({ exitCode: 0, out: expect.stringContaining("nothing to upgrade") });
-  expect(down).toMatchObject({ exitCode: 1, err: expect.stringContaining("127.0.0.1:1") });
+  expect(done).toMatchObject({ exitCode: 0, out: expect.stringContaining("nothing to upgrade") });
 });

@@ -1,10 +1,6 @@
 // Implements `meshctl upgrade --canary`: finds the hosts with an installed build that is not
 // running, and upgrades them in waves (ADR 74).
-import {
-  type HostUpgrade,
-  NOT_CONNECTED,
-  TRAFFIC_WINDOW_SECONDS_MAX,
-} from "../../agent/api/session/upgrades.ts";
+import { type HostUpgrade, TRAFFIC_WINDOW_SECONDS_MAX } from "../../agent/api/session/upgrades.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { clean, shortDuration } from "../output/output.ts";
 import { type CanaryDeps, type CanaryLimits, CanaryWave } from "./canary-wave.ts";
@@ -83,8 +79,6 @@ async function candidatesOf(
   const byObstacle = Map.groupBy(others, ({ error, report }) => error ?? report?.trouble);
   for (const [obstacle, some] of byObstacle)
     if (obstacle !== undefined) terminal.out(`skipped ${namesOf(some)}: ${clean(obstacle)}`);
-  if (byObstacle.has(NOT_CONNECTED))
-    terminal.out("if the mesh has further config servers, name each of them with --also-server");
   const pending = byObstacle.get(undefined) ?? [];
   const { rows } = await client.hostTraffic({
     hosts: pending.map(({ host }) => host),

@@ -1,12 +1,13 @@
-// Lets a canary upgrade treat several config servers of one mesh as one. Each server reaches only its own agents, and has only their traffic.
+// Lets a canary upgrade treat several config servers of one mesh as one. Each server reaches only
+// its own agents, and has only their traffic.
 import {
   type HostTraffic,
   type HostUpgrade,
   NOT_CONNECTED,
   type UpgradesRequest,
 } from "../../agent/api/session/upgrades.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
-import { Refusal } from "../client/server-client.ts";
+import { CommandFailure } from "../base/failure.ts";
+import { Refusal, type ServerClient } from "../client/server-client.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
 
 type Client = CanaryDeps["client"];
@@ -16,6 +17,38 @@ interface Located {
   readonly server: Client;
 }
 
+type Server = Client & Pick<ServerClient, "upgradeServers">;
+
+/**
+ * Returns a client for all servers that `first` lists. Throws a CommandFailure if one of them does
+ * not respond, because its hosts would be skipped and its traffic would not count.
+ */
+export async function allServers(
+  first: Server,
+  clientAt: (url: string) => Server,
+): Promise<Client> {
+  const { servers } = await first.upgradeServers();
+  if (servers.length === 0) return first;
+  const byId = new Map(await Promise.all(servers.map((urls) => connect(urls, clientAt))));
+  return severalServers([...byId.values()]);
+}
+
+/** Returns the server's id, and a client for the first of its URLs that responds. */
+async function connect(urls: readonly string[], clientAt: (url: string) => Server) {
+  try {
+    return await Promise.any(
+      urls.map(clientAt).map(async (one) => [(await one.upgradeServers()).server, one] as const),
+    );
+  } catch (cause) {
+    const [reason]: unknown[] = (cause as AggregateError).errors;
+    if (!(reason instanceof CommandFailure)) throw cause;
+    throw new CommandFailure(
+      `the config server ${urls[0]} does not respond: ${reason.message}`,
+      "nothing was upgraded. Run the command on a machine that reaches every config server. A server that has crashed is listed for up to 30 s",
+    );
+  }
+}
+
 /**
  * If a server fails, its hosts count as silent and every traffic request fails. A wave then reverts
  * rather than passing unobserved.
@@ -23,20 +56,12 @@ interface Located {
 export const severalServers = (servers: readonly Client[]): Client => ({
   async upgrades() {
     const lists = await Promise.all(servers.map(async (one) => (await one.upgrades()).hosts));
-    refuseAliases(lists.flat());
     return { hosts: locate(servers, lists).map(({ result }) => result) };
   },
   orderUpgrades: async ({ orders }) => ({ hosts: await relay(servers, orders) }),
   hostTraffic: async (request) =>
     sumOf(await Promise.all(servers.map((one) => one.hostTraffic(request))), request.windowSeconds),
 });
-
-/** Rejects two URLs of the same server, whose traffic would count twice. */
-function refuseAliases(results: readonly HostUpgrade[]): void {
-  const reports = results.filter(({ report }) => report !== undefined);
-  for (const [host, { length }] of Map.groupBy(reports, (one) => one.host))
-    if (length > 1) throw usage(`${host} answers at two of the URLs`, "name each server once");
-}
 
 /**
  * Locates each host before every order, because an upgraded agent may connect to another server.

@@ -68,6 +68,7 @@ import type { TappedCalls, TapRequest, TapResponse } from "../../agent/api/sessi
 import type {
   HostTraffic,
   HostTrafficRequest,
+  UpgradeServers,
   UpgradesRequest,
   UpgradesResponse,
 } from "../../agent/api/session/upgrades.ts";
@@ -316,6 +317,10 @@ export class ServerClient {
 
   decideStep(id: string, action: "confirm" | "undo"): Promise<StepView> {
     return this.#call("POST", `/v1/adoption/steps/${encodeURIComponent(id)}`, { action });
+  }
+
+  upgradeServers(): Promise<UpgradeServers> {
+    return this.#call("GET", "/v1/upgrades/servers");
   }
 
   upgrades(): Promise<UpgradesResponse> {

@@ -1,5 +1,6 @@
 // Implements `apply --wait`: polls until every connected agent runs the applied version and has
-// stored it. It fails if an agent rejects the version or cannot store it.
+// stored it. It fails if an agent rejects the version or cannot store it. While a config server does
+// not respond, a host without a known session may be connected to it, and counts as late.
 import type { HostStatus } from "../../agent/api/operator/operator-api.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
@@ -13,6 +14,8 @@ export interface Arrival {
   readonly tookMs: number;
   /** Hosts without a session. They receive the version when they reconnect. */
   readonly disconnected: readonly string[];
+  /** See MeshStatus. Every host was connected to a server that responded. */
+  readonly missing: readonly string[];
 }
 
 export async function waitForAgents(
@@ -23,7 +26,7 @@ export async function waitForAgents(
 ): Promise<Arrival> {
   const startedMs = terminal.nowMs();
   for (;;) {
-    const { hosts } = await client.status();
+    const { hosts, missing = [] } = await client.status();
     const tookMs = terminal.nowMs() - startedMs;
     const connected = hosts.filter((host) => host.isConnected);
     const refusing = connected.filter((host) => (host.nack?.version ?? -1) >= version);
@@ -32,15 +35,19 @@ export async function waitForAgents(
     const late = connected.filter(
       (host) => (host.ackedVersion ?? -1) < version || (isUnstored(host) && !hasWriteFailed(host)),
     );
-    if (late.length === 0) {
+    const disconnected = hosts.filter((host) => !host.isConnected).map((host) => host.name);
+    const unknown = missing.length === 0 ? [] : disconnected;
+    if (late.length + unknown.length === 0) {
       const unstored = connected.filter(isUnstored);
       if (unstored.length > 0) throw notStored(unstored, version);
-      const disconnected = hosts.filter((host) => !host.isConnected).map((host) => host.name);
-      return { agents: connected.length, tookMs, disconnected };
+      return { agents: connected.length, tookMs, disconnected, missing };
     }
     if (tookMs >= timeoutMs)
       throw new CommandFailure(
-        `after ${tookMs} ms not on version ${version}: ${late.map((h) => h.name).join(", ")}`,
+        [
+          `after ${tookMs} ms not on version ${version}: ${[...late.map((h) => h.name), ...unknown.map((name) => `${name} (unknown)`)].join(", ")}`,
+          ...missing.map(clean),
+        ].join("\n"),
         "the change is stored and will still be delivered; `meshctl status` shows each host's version",
       );
     await terminal.sleep(POLL_MS);

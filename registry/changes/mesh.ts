@@ -20,6 +20,7 @@ import { type EditCheck, editsOf, refusedEdits, storedAs } from "../model/edits.
 import { isRollout, type RolloutUpdate, withStatuses } from "../model/rollout-steps.ts";
 import { asSentToAgents, selectionProblems } from "../model/selected-hosts.ts";
 import type { Hub } from "../push/hub.ts";
+import type { MeshSessions } from "../push/mesh-sessions.ts";
 import { withRows } from "../store/sorted-rows.ts";
 import type {
   Access,
@@ -108,6 +109,8 @@ export interface MeshDeps {
   readonly store: Store;
   readonly catalog: Catalog;
   readonly hub: Hub;
+  /** Absent: there is no other server. */
+  readonly meshSessions?: Pick<MeshSessions, "remoteCapabilities">;
   readonly clock: Clock;
   /** Absent: hosts' reports are committed without pauses. */
   readonly timers?: Timers;
@@ -163,6 +166,7 @@ export class Mesh {
     if (problems.some(({ severity }) => severity === "error")) {
       return err({ code: "invalid_resource", problems });
     }
+    const remote = await this.#deps.meshSessions?.remoteCapabilities();
     return this.#serial.run(() =>
       this.#change(request, (state) => {
         const undo = undoPlan(request.undoes, state);
@@ -188,7 +192,7 @@ export class Mesh {
           return err({ code: "forbidden", problems: refused });
         const skewProblems = versionSkewProblems(
           put.map(asSentToAgents),
-          this.#deps.hub,
+          { hub: this.#deps.hub, remote },
           request.isForced === true,
         );
         if (skewProblems.some(({ severity }) => severity === "error"))

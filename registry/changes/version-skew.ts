@@ -4,22 +4,32 @@ import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { Hub } from "../push/hub.ts";
+import { hostListText, type RemoteCapabilities } from "../push/mesh-sessions.ts";
 
-const HOSTS_LISTED_MAX = 10;
 const FAIL_CLOSED = "they deny more than the resource specifies until they are upgraded";
+const UNCHECKED =
+  "Its agents were not checked: one that cannot enforce this change denies more traffic";
 
 /**
  * Returns errors. With `isForced` it returns warnings instead, which state how those hosts will
- * behave.
+ * behave. A server that did not respond causes only a warning, so that changes work in a failover.
  */
-export const versionSkewProblems = (
+export function versionSkewProblems(
   documents: readonly ResourceDocument[],
-  hub: Hub,
+  { hub, remote }: { readonly hub: Hub; readonly remote: RemoteCapabilities | undefined },
   isForced: boolean,
-): Problem[] =>
-  documents.flatMap((document) => {
+): Problem[] {
+  const named = (hosts: readonly string[]): string => hostListText([...new Set(hosts)].sort());
+  const problems = documents.flatMap((document) => {
     const kind = `${document.apiVersion}/${document.kind}`;
-    const without = hub.hostsThatCannotRun(kind);
+    const without = [
+      ...hub.hostsThatCannotRun(kind),
+      ...(remote?.capabilities.without(kind) ?? []),
+    ];
+    const unable = Map.groupBy(
+      [...hub.hostsThatCannotEnforce(document), ...(remote?.capabilities.unableTo(document) ?? [])],
+      ([path]) => path,
+    );
     const problem = (path: string, reason: string): Problem => ({
       document: titleOf(document),
       path,
@@ -30,15 +40,13 @@ export const versionSkewProblems = (
       ...(without.length === 0
         ? []
         : [problem("kind", `the agents of ${named(without)} do not support ${kind}`)]),
-      ...hub
-        .hostsThatCannotEnforce(document)
-        .map(([path, hosts]) =>
-          problem(path, `cannot be enforced by the agents of ${named(hosts)}`),
-        ),
+      ...[...unable].map(([path, found]) => {
+        const hosts = named(found.flatMap(([, some]) => some));
+        return problem(path, `cannot be enforced by the agents of ${hosts}`);
+      }),
     ];
   });
-
-const named = (hosts: readonly string[]): string => {
-  const more = hosts.length - HOSTS_LISTED_MAX;
-  return `${hosts.slice(0, HOSTS_LISTED_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
-};
+  for (const sentence of documents.length === 0 ? [] : (remote?.missing ?? []))
+    problems.push({ path: "", reason: `${sentence} ${UNCHECKED}`, severity: "warning" });
+  return problems;
+}

@@ -38,6 +38,7 @@ import {
 } from "../model/adoption-steps.ts";
 import { undeclaredServices } from "../model/undeclared-services.ts";
 import type { Hub } from "../push/hub.ts";
+import type { MeshSessions } from "../push/mesh-sessions.ts";
 import type { MeshState, StepRecord, Store } from "../store/store.ts";
 import { StepClock } from "./adopt-clock.ts";
 
@@ -47,6 +48,7 @@ const KINDS = ["Workload", "AuthorizationPolicy", "PeerAuthentication"];
 export interface AdoptControllerDeps {
   readonly mesh: Mesh;
   readonly hub: Hub;
+  readonly meshSessions: Pick<MeshSessions, "remoteCapabilities">;
   readonly store: Pick<Store, "state">;
   readonly clock: Clock;
   readonly timers: Timers;
@@ -98,7 +100,8 @@ export class AdoptController {
     const { mesh, hub, store, clock } = this.#deps;
     const { put: given, remove: names, ...checks } = request;
     const { documents, problems } = await checkDocuments(given);
-    const all = [...problems, ...versionSkewProblems(documents, hub, false)];
+    const remote = await this.#deps.meshSessions.remoteCapabilities();
+    const all = [...problems, ...versionSkewProblems(documents, { hub, remote }, false)];
     if (hasError(all)) return err({ message: "the step's resources are invalid", problems: all });
     const foreign = documents.find(
       ({ kind, metadata }) =>

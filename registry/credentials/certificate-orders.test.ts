@@ -90,7 +90,7 @@ const makeOrders = () =>
     random: new SeededRandom(1),
     log: SILENT_LOG,
     changeAccess: (compute) => store.changeAccess(compute),
-    agents: () => [],
+    hosts: async () => [],
   });
 
 /** Runs one poll of the orders, and schedules no further one. */

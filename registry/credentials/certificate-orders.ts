@@ -8,6 +8,7 @@
 // Servers that share a store order each certificate only once, because a server must claim the
 // order first.
 
+import type { HostStatus } from "../../agent/api/operator/operator-api.ts";
 import type { CertificateView } from "../../agent/api/session/credentials.ts";
 import type { Clock, Random, Timer, Timers } from "../../agent/base/clock.ts";
 import { BACKDATE_MS } from "../../agent/base/clock.ts";
@@ -17,7 +18,6 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 import { Serial } from "../../agent/base/serial.ts";
 import { checkCredential } from "../ca/check-credential.ts";
 import { challengeOf, credentialsByHost, orderOf, secretOf } from "../model/gateway-secrets.ts";
-import type { AgentStatus } from "../push/hub.ts";
 import type { Access, AccessChange, MeshState, Store } from "../store/store.ts";
 import {
   AcmeFailure,
@@ -52,7 +52,8 @@ export interface OrdersDeps {
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>>;
   readonly secretCodec: SecretCodec;
-  agents(): readonly Pick<AgentStatus, "host" | "acked">[];
+  /** The hosts of all servers. */
+  hosts(): Promise<readonly Pick<HostStatus, "name" | "ackedVersion">[]>;
   readonly order: typeof orderCertificate;
   readonly clock: Clock;
   readonly timers: Timers;
@@ -194,7 +195,7 @@ export class CertificateOrders {
     hosts: readonly string[],
     challenges: readonly Challenge[],
   ): Promise<void> {
-    const { agents, secretCodec, changeAccess, clock, store, timers } = this.#deps;
+    const { secretCodec, changeAccess, clock, store, timers } = this.#deps;
     if (challenges.length === 0) return;
     const putSecrets = challenges.map(({ token, keyAuthorization }) =>
       secretCodec.seal(challengeOf(name, token), keyAuthorization),
@@ -206,11 +207,11 @@ export class CertificateOrders {
       names.has(name),
     );
     const untilMs = clock.nowMs() + PROPAGATION_MAX_MS;
-    const isReady = (): boolean =>
-      needed.every(([host]) =>
-        agents().some((agent) => agent.host === host && (agent.acked?.version ?? 0) >= version),
-      );
-    while (!isReady() && clock.nowMs() < untilMs)
+    const isReady = async (): Promise<boolean> => {
+      const acked = new Map((await this.#deps.hosts()).map((one) => [one.name, one.ackedVersion]));
+      return needed.every(([host]) => (acked.get(host) ?? 0) >= version);
+    };
+    while (!(await isReady()) && clock.nowMs() < untilMs)
       await new Promise<void>((resolve) => timers.after(PROPAGATION_POLL_MS, resolve));
   }
 

@@ -22,6 +22,7 @@ export interface FailClosedUnit {
 
 interface CapabilityGroup {
   readonly key: string;
+  readonly announced: readonly string[];
   readonly capabilities: Capabilities;
   /** The `APIVERSION/KIND` values that these agents support. */
   readonly kinds: ReadonlySet<string>;
@@ -39,18 +40,29 @@ export class HostCapabilities {
    * has reported yet is ignored, and the host retains its previous one.
    */
   record(host: string, announced: readonly string[], mayBeNew: () => boolean = () => true): void {
-    const key = sha256Hex(announced.join("\n"));
-    if (!this.#byKey.has(key) && !mayBeNew()) return;
+    if (this.#byKey.has(keyOf(announced)) || mayBeNew()) this.recordAll([host], announced);
+  }
+
+  recordAll(hosts: readonly string[], announced: readonly string[]): void {
+    const key = keyOf(announced);
     const known = this.#byKey.get(key) ?? {
       key,
+      announced,
       capabilities: new Capabilities(withKnownFields(announced)),
       kinds: new Set(announced),
       hosts: new Set<string>(),
     };
-    this.forget(host);
-    known.hosts.add(host);
-    this.#byKey.set(key, known);
-    this.#byHost.set(host, known);
+    for (const host of hosts) {
+      this.forget(host);
+      known.hosts.add(host);
+      this.#byKey.set(key, known);
+      this.#byHost.set(host, known);
+    }
+  }
+
+  /** Each distinct announcement, with its hosts. */
+  get builds(): Pick<CapabilityGroup, "announced" | "hosts">[] {
+    return [...this.#byKey.values()];
   }
 
   forget(host: string): void {
@@ -104,6 +116,8 @@ export class HostCapabilities {
     return found;
   }
 }
+
+const keyOf = (announced: readonly string[]): string => sha256Hex(announced.join("\n"));
 
 /**
  * Adds this build's fields if the announcement has none that the server knows, as from a newer

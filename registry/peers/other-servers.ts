@@ -47,6 +47,8 @@ export interface PeerQuery<T> {
    * QUERIES_MAX, because a gap would remain for a day.
    */
   readonly deadlineMs?: number;
+  /** How long the responses are cached. Default: SHARE_FRESH_MS. */
+  readonly freshMs?: number;
 }
 
 export interface Shares<T> {
@@ -145,13 +147,13 @@ export class OtherServers {
     const pending = this.#gather(query, servers);
     this.#cache.set(key, pending);
     if (owner !== undefined) this.#quota.take(owner, 1);
-    void pending.then(() => this.#expire(key, owner));
+    void pending.then(() => this.#expire(key, owner, query.freshMs));
     return pending;
   }
 
-  #expire(key: string, owner: string | undefined): void {
+  #expire(key: string, owner: string | undefined, freshMs = SHARE_FRESH_MS): void {
     if (this.#isStopped) return;
-    const timer = this.#deps.timers.after(SHARE_FRESH_MS, () => {
+    const timer = this.#deps.timers.after(freshMs, () => {
       this.#cache.delete(key);
       if (owner !== undefined) this.#quota.take(owner, -1);
       this.#expiries.delete(timer);

@@ -17,7 +17,7 @@ import { upgradeReply } from "./upgrade-message.ts";
 export const AGENT_MESSAGE_BYTES_MAX = 2_097_152;
 export const UNITS_KNOWN_MAX = 25_000;
 /** Limit on a hello's capabilities: kinds, and the fields of the kinds that restrict traffic. */
-const CAPABILITIES_MAX = 4096;
+export const CAPABILITIES_MAX = 4096;
 const FEATURES_MAX = 32;
 /** Further reasons are only counted, so that one nack cannot fill the server's memory. */
 export const NACK_REASONS_MAX = 32;

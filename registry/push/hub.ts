@@ -279,6 +279,13 @@ export class Hub {
       .filter(([, hosts]) => hosts.length > 0);
   }
 
+  /** Each distinct announcement of capabilities, with its connected hosts. */
+  connectedBuilds(): { readonly announced: readonly string[]; readonly hosts: string[] }[] {
+    return this.capabilities.builds
+      .map(({ announced, hosts }) => ({ announced, hosts: this.#greeted([...hosts]) }))
+      .filter(({ hosts }) => hosts.length > 0);
+  }
+
   #greeted(hosts: readonly string[]): string[] {
     const isGreeted = (host: string): boolean =>
       (this.#sessions.get(host)?.state ?? "awaiting_hello") !== "awaiting_hello";

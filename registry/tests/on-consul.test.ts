@@ -5,12 +5,14 @@ import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } f
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { RolloutsResponse, RolloutView } from "../../agent/api/ironmesh/rollout-status.ts";
+import { SUPPORTED_KINDS } from "../../agent/api/kinds.ts";
 import type { AuditPage } from "../../agent/api/operator/audit.ts";
 import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
 import type {
   ApplyResponse,
   AuditResponse,
   ListResponse,
+  MeshStatus,
   OperatorResponse,
 } from "../../agent/api/operator/operator-api.ts";
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
@@ -21,6 +23,7 @@ import type {
   JoinResponse,
   Manifest,
 } from "../../agent/api/session/session.ts";
+import type { UpgradeServers } from "../../agent/api/session/upgrades.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
@@ -149,6 +152,42 @@ test("a host joins at one server with the other's token, and both servers push t
   const listed = await operate<ListResponse>(second, "GET", "/v1/resources");
   expect(listed.body.resources.map((r) => r.metadata.name)).toEqual(["reviews"]);
   for (const agent of agents) agent.socket.close();
+});
+
+test("a server reports the other's agent in its status, and checks that agent's version", async () => {
+  const credentials = await joined(second, second, "vm-old");
+  const agent = new TestAgent(second, credentials);
+  await agent.opened();
+  agent.hello("vm-old", {
+    capabilities: [...SUPPORTED_KINDS, "RateLimit.limits.name", "RateLimit.limits.requests"],
+  });
+  const { version } = await upTo(agent, 0);
+  await eventually(
+    "the ack at the other server",
+    async () => {
+      const { hosts, missing } = (await operate<MeshStatus>(first, "GET", "/v1/status")).body;
+      const { isConnected, ackedVersion } = hosts.find(({ name }) => name === "vm-old") ?? {};
+      return (isConnected && ackedVersion === version && missing === undefined) || undefined;
+    },
+    30_000,
+  );
+  const limit = {
+    apiVersion: "ironmesh.dev/v1",
+    kind: "RateLimit",
+    metadata: { name: "all", namespace: "default" },
+    spec: { limits: [{ name: "all", requests: 5, burst: 9 }] },
+  };
+  const refusal = await eventually("a response of the other server", async () => {
+    const response = await operate(first, "POST", "/v1/apply?dryRun=1", { documents: [limit] });
+    return JSON.stringify(response.body).includes("is missing") ? undefined : response;
+  });
+  expect([refusal.status, JSON.stringify(refusal.body)]).toEqual([
+    409,
+    expect.stringContaining("cannot be enforced by the agents of vm-old"),
+  ]);
+  const { servers } = (await operate<UpgradeServers>(first, "GET", "/v1/upgrades/servers")).body;
+  expect(servers).toEqual([[first.url], [second.url]]);
+  agent.socket.close();
 });
 
 test("a server shows the traffic of the other's agent, and hosts and operators cannot use the peer routes", async () => {

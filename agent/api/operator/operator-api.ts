@@ -272,6 +272,11 @@ export interface MeshStatus {
   readonly epoch: number;
   readonly version: number;
   readonly hosts: readonly HostStatus[];
+  /**
+   * A sentence for each config server whose sessions are not included. A host that appears
+   * disconnected may then be connected. Absent: none.
+   */
+  readonly missing?: readonly string[];
   /** Why the responding server rejects all changes. Absent: it accepts them. */
   readonly storeFailure?: { readonly message: string; readonly hint: string };
   /**

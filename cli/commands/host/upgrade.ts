@@ -5,7 +5,7 @@ import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { ADMIN_SOCKET, type AgentStatus } from "../../../agent/api/session/admin.ts";
 import { usage } from "../../base/failure.ts";
 import { type CanaryPlan, runCanary } from "../../canary/canary.ts";
-import { severalServers } from "../../canary/several-servers.ts";
+import { allServers } from "../../canary/several-servers.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -22,7 +22,6 @@ interface UpgradeOptions extends ServerOptions {
   readonly admin?: string;
   readonly rollback?: true;
   readonly canary?: true;
-  readonly alsoServer?: readonly string[];
   readonly hosts?: string;
   readonly percent: string;
   readonly batchPercent: string;
@@ -72,23 +71,17 @@ export const addUpgrade: AddCommand = (program, cli) => {
       "with --canary: minimum number of calls that the first wave must handle",
       "100",
     )
-    .option(
-      "--also-server <url>",
-      "with --canary: another config server of this mesh; repeatable",
-      (url: string, before: readonly string[] = []) => [...before, url],
-    )
     .option("--only-canaries", "with --canary: stop after the first wave")
     .option("--dry-run", "with --canary: print the waves and change nothing")
-    .action((options: UpgradeOptions) => {
+    .action(async (options: UpgradeOptions) => {
       refuseMixed(command, options.canary === true);
       if (options.canary !== true) return upgradeHere(cli, options);
       const plan = planOf(options);
-      const own = clientOf(cli, options);
       // Servers of one mesh share the CA and the operators' tokens.
-      const others = (options.alsoServer ?? []).map(
+      const client = await allServers(
+        clientOf(cli, options),
         (server) => new ServerClient({ ...contextOf(cli, options), server }),
       );
-      const client = others.length === 0 ? own : severalServers([own, ...others]);
       return runCanary(plan, { terminal: cli.terminal, client });
     });
   withServer(command);

@@ -67,7 +67,8 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
       `warning: the certificate of secret ${name} ${until}: \`meshctl secret create ${name} --cert FILE --key FILE\` replaces it`,
     );
   }
-  for (const text of status.groupWarnings ?? []) cli.terminal.err(`warning: ${clean(text)}`);
+  for (const text of [...(status.missing ?? []), ...(status.groupWarnings ?? [])])
+    cli.terminal.err(`warning: ${clean(text)}`);
   const hasWarnings = status.hosts.some((host) => hostWarnings(host, nowMs).length > 0);
   await print(cli.terminal, options.output, status, () => ({
     columns: [
@@ -77,7 +78,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     rows: status.hosts.map((host) => [
       host.name,
       host.address ?? "-",
-      host.isConnected ? "yes" : "no",
+      host.isConnected ? "yes" : status.missing === undefined ? "no" : "unknown",
       host.agentVersion ?? "-",
       configVersionText(host, status),
       certificateText(host, nowMs),

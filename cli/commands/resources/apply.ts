@@ -18,7 +18,7 @@ import {
 import { Refusal, type ServerClient } from "../../client/server-client.ts";
 import { DISCONNECTED_TEXT, waitForAgents } from "../../client/wait-for-agents.ts";
 import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
+import { clean, print } from "../../output/output.ts";
 import { printProblems, readValidFiles } from "../resource-files.ts";
 
 const DEFAULT_WAIT_MS = 30_000;
@@ -91,7 +91,7 @@ export async function showApplied(
   await print(terminal, options.output, applied, () => tableOf(applied, isDryRun));
   if (isDryRun || options.wait === undefined) return;
   const timeoutMs = options.wait === true ? DEFAULT_WAIT_MS : options.wait;
-  const { agents, tookMs, disconnected } = await waitForAgents(
+  const { agents, tookMs, disconnected, missing } = await waitForAgents(
     client,
     applied.version,
     timeoutMs,
@@ -100,6 +100,7 @@ export async function showApplied(
   terminal.err(
     `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${applied.version} after ${tookMs} ms`,
   );
+  for (const text of missing) terminal.err(`warning: ${clean(text)}`);
   if (disconnected.length > 0) terminal.err(`${DISCONNECTED_TEXT}: ${disconnected.join(", ")}`);
 }
 

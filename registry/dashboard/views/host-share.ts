@@ -2,39 +2,29 @@
 // server with a host's session has (ADR 94).
 
 import * as z from "zod";
-import { STORAGE_PROBLEM_CHARS_MAX } from "../../../agent/api/session/session.ts";
 import { err, ok } from "../../../agent/base/result.ts";
-import { hostStatuses, type OperatorRoutesDeps } from "../../http/routes/operators.ts";
 import {
   AGENTS_WITHIN_MS,
   fitting,
   missingDataMessage,
   type OtherServers,
 } from "../../peers/other-servers.ts";
-import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "../../push/agent-messages.ts";
+import {
+  connectedHosts,
+  type HostStatusDeps,
+  sessionStatus,
+  wallTime,
+} from "../../push/host-statuses.ts";
 import { hostReport } from "../../push/report-message.ts";
 import { hostName, SHARED_HOSTS_MAX } from "../../traffic/traffic-share.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 
 const ERROR_CHARS_MAX = 1_024;
 
-const time = z.number().min(0).max(1e15);
-const version = z.int().nonnegative();
-const seenAt = z.strictObject({ address: z.string().max(64), sinceMs: time });
-const reasons = z.array(z.string().max(NACK_REASON_CHARS_MAX)).max(NACK_REASONS_MAX + 1);
-
 const sharedHost = z.strictObject({
   name: hostName,
-  sinceMs: time,
-  status: z.strictObject({
-    agentVersion: z.string().max(64).optional(),
-    ackedVersion: version.optional(),
-    unstoredFrom: version.optional(),
-    storageProblem: z.string().max(STORAGE_PROBLEM_CHARS_MAX).optional(),
-    nack: z.strictObject({ version, reasons }).optional(),
-    copies: z.array(seenAt).max(16).optional(),
-    flappingAddress: seenAt.optional(),
-  }),
+  sinceMs: wallTime,
+  status: sessionStatus,
   /** A string is the reason why there is no report. */
   report: z.union([hostReport, z.string().max(ERROR_CHARS_MAX)]),
 });
@@ -43,8 +33,6 @@ const hostShare = z.strictObject({
   isCut: z.boolean(),
 });
 export const hostsQuery = z.strictObject({ only: hostName.optional() });
-
-export type SharedStatus = z.infer<typeof sharedHost>["status"];
 
 export interface MeshReports {
   /** The reports of hosts connected to this server, or to another server that responded. */
@@ -84,33 +72,15 @@ export async function meshReports(
 }
 
 export async function hostShareOf(
-  deps: Pick<OperatorRoutesDeps, "hub" | "flappingAddress" | "members"> & {
-    readonly reports: AgentReports;
-  },
+  deps: HostStatusDeps & { readonly reports: AgentReports },
   only: string | undefined,
 ) {
   const reports = await deps.reports.read(only, AGENTS_WITHIN_MS);
-  const { latest } = deps.hub;
-  const records = (latest?.hosts ?? []).filter(({ name }) => reports.has(name));
-  const since = new Map(deps.hub.statuses().map((one) => [one.host, one.since]));
-  const statuses = hostStatuses({ epoch: latest?.position.epoch ?? 0, hosts: records }, deps);
-  const all = statuses.flatMap(({ name, isConnected, ...status }) => {
-    const reported = reports.get(name);
-    if (!isConnected || reported === undefined) return [];
-    const { agentVersion, ackedVersion, nack, copies, flappingAddress } = status;
-    const { unstoredFrom, storageProblem } = status;
+  const all = connectedHosts(deps.hub.latest?.position.epoch ?? 0, deps).flatMap((host) => {
+    const reported = reports.get(host.name);
+    if (reported === undefined) return [];
     return {
-      name,
-      sinceMs: since.get(name) ?? 0,
-      status: {
-        agentVersion,
-        ackedVersion,
-        unstoredFrom,
-        storageProblem,
-        nack,
-        copies,
-        flappingAddress,
-      },
+      ...host,
       report: reported.ok ? reported.value : reported.error.slice(0, ERROR_CHARS_MAX),
     };
   });

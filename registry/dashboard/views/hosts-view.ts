@@ -10,8 +10,9 @@ import type {
 } from "../../../agent/api/operator/page-views.ts";
 import type { HostReport } from "../../../agent/api/session/host-report.ts";
 import { workloadsByHost } from "../../http/routes/hosts.ts";
-import { hostStatuses, type OperatorRoutesDeps } from "../../http/routes/operators.ts";
+import type { OperatorRoutesDeps } from "../../http/routes/operators.ts";
 import { withoutUrlSecrets } from "../../model/redact.ts";
+import { hostStatuses, withSession } from "../../push/host-statuses.ts";
 import type { HostRecord, MeshState } from "../../store/store.ts";
 import {
   FIELD,
@@ -22,7 +23,7 @@ import {
 } from "../../traffic/edge-record.ts";
 import type { Reported } from "./agent-reports.ts";
 import { type CertificatesDeps, certificatesOfHost } from "./certificates-view.ts";
-import { type MeshReports, meshReports, type SharedStatus } from "./host-share.ts";
+import { type MeshReports, meshReports } from "./host-share.ts";
 
 /** The list shows only a host's worst problem, truncated to this length. */
 const LISTED_CHARS_MAX = 200;
@@ -90,7 +91,7 @@ async function rowsOf(
     const { name, addresses, labels = {} } = record;
     const known = { name, addresses, labels, workloads: workloads.get(name) ?? [] };
     const shared = remote.get(name);
-    const status = withShared(statuses[i] as HostStatus, shared?.status);
+    const status = withSession(statuses[i] as HostStatus, shared?.status);
     const { isConnected, agentVersion, ackedVersion: configVersion } = status;
     if (!isConnected && elsewhere.has(name))
       return { ...known, session: "elsewhere", health: "idle", problems: [] };
@@ -107,27 +108,6 @@ async function rowsOf(
       ...evaluateHealth(status, reported, certificates, state.version),
     };
   });
-}
-
-/**
- * Takes the session's facts from the other server. Any facts that this server has from an earlier
- * session are dropped.
- */
-function withShared(status: HostStatus, shared: SharedStatus | undefined): HostStatus {
-  if (shared === undefined) return status;
-  const { nack: _, ...own } = status;
-  const { agentVersion, ackedVersion, nack, copies, flappingAddress } = shared;
-  return {
-    ...own,
-    isConnected: true,
-    agentVersion,
-    ackedVersion,
-    unstoredFrom: shared.unstoredFrom,
-    storageProblem: shared.storageProblem,
-    ...(nack && { nack }),
-    ...(copies && { copies }),
-    ...(flappingAddress && { flappingAddress }),
-  };
 }
 
 function evaluateHealth(

@@ -7,23 +7,16 @@ import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
 import {
   type ApplyResponse,
   type DeleteResponse,
-  type HostStatus,
   type ListResponse,
   type LoginResponse,
   type MeshStatus,
   OPERATOR_BODY_BYTES_MAX,
   type RemoveHostResponse,
-  type SeenAt,
   type SourceStatus,
   type ValidateResponse,
 } from "../../../agent/api/operator/operator-api.ts";
 import { isAdmin, type Role, writableNamespaces } from "../../../agent/api/operator/roles.ts";
-import {
-  type MemberReport,
-  type MembersResponse,
-  SERVER_MEMBER,
-  wrongClockOf,
-} from "../../../agent/api/session/gossip.ts";
+import { type MembersResponse, SERVER_MEMBER } from "../../../agent/api/session/gossip.ts";
 import { withoutProviderHeaders } from "../../../agent/api/telemetry/provider-headers.ts";
 import { escalationCheck } from "../../auth/escalation-check.ts";
 import { isUsable } from "../../auth/operator-access.ts";
@@ -33,7 +26,8 @@ import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
 import { WORK_MAX, WorkLimit } from "../../changes/work-limit.ts";
 import type { EditCheck } from "../../model/edits.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
-import type { Hub } from "../../push/hub.ts";
+import type { HostStatusDeps } from "../../push/host-statuses.ts";
+import type { MeshSessions } from "../../push/mesh-sessions.ts";
 import type { MeshState, StoreUnavailable } from "../../store/store.ts";
 import { bounded, refuse, tooSoon } from "../errors.ts";
 import {
@@ -55,7 +49,7 @@ import { type OidcRoutesDeps, oidcRoutes } from "./oidc.ts";
 import { type RolloutRoutesDeps, rolloutRoutes } from "./rollouts.ts";
 import { type TapRoutesDeps, tapRoutes } from "./taps.ts";
 import { tokenRoutes } from "./tokens.ts";
-import { upgradeRoutes } from "./upgrades.ts";
+import { type UpgradeRoutesDeps, upgradeRoutes } from "./upgrades.ts";
 
 export interface OperatorRoutesDeps
   extends GraphDeps,
@@ -66,11 +60,10 @@ export interface OperatorRoutesDeps
     OidcRoutesDeps,
     CredentialRoutesDeps,
     TapRoutesDeps,
-    RolloutRoutesDeps {
-  /** The gossip pool as this server sees it. */
-  members(): readonly MemberReport[];
-  /** The last seen address of a host whose address is flapping. */
-  flappingAddress(host: string): SeenAt | undefined;
+    RolloutRoutesDeps,
+    UpgradeRoutesDeps,
+    HostStatusDeps {
+  readonly meshSessions: MeshSessions;
   sources(state: MeshState): readonly SourceStatus[];
   /** Why this server cannot store changes. Undefined: it is ready. */
   storeFailure(): StoreUnavailable | undefined;
@@ -282,6 +275,7 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
   const { store } = deps;
   const state = await store.state();
   const { epoch, version } = state;
+  const { hosts, missing } = await deps.meshSessions.statuses(state);
   const failure = deps.storeFailure();
   const [sources, taskWarnings] = [deps.sources(state), deps.mesh.taskWarnings(state)];
   return {
@@ -292,47 +286,9 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
     ...(taskWarnings.length === 0 ? {} : { taskWarnings }),
     ...deps.secrets.expiringSoon(state, deps.clock.wallMs()),
     ...groupWarnings(state, (await store.access()).tokens, deps),
-    hosts: hostStatuses(state, deps),
+    ...(missing.length === 0 ? {} : { missing }),
+    hosts,
   };
-}
-
-export function hostStatuses(
-  { epoch, hosts }: Pick<MeshState, "epoch" | "hosts">,
-  {
-    hub,
-    flappingAddress,
-    members,
-  }: Pick<OperatorRoutesDeps, "hub" | "flappingAddress" | "members">,
-): HostStatus[] {
-  const clocks = new Map(members().map((member) => [member.name, wrongClockOf(member)]));
-  const statuses = new Map(hub.statuses().map((status) => [status.host, status]));
-  return hosts.map(({ name, addresses }): HostStatus => {
-    const status = statuses.get(name);
-    const nack = status?.nack;
-    const copies = hub.cloneDetector.copiesOf(name);
-    const seen = flappingAddress(name);
-    const clockAheadMs = clocks.get(name);
-    return {
-      name,
-      address: addresses[0],
-      isConnected: status?.isConnected ?? false,
-      agentVersion: status?.agentVersion || undefined,
-      ackedVersion: status?.acked?.epoch === epoch ? status.acked.version : undefined,
-      ...(nack === undefined ? {} : { nack: { version: nack.version, reasons: nack.reasons } }),
-      unstoredFrom: status?.storage?.unstoredFrom,
-      storageProblem: status?.storage?.problem,
-      certificateExpiresAtMs: hub.certificateExpiryOf(name),
-      ...closedAt(hub, name),
-      ...(copies.length === 0 ? {} : { copies }),
-      ...(seen === undefined ? {} : { flappingAddress: seen }),
-      ...(clockAheadMs === undefined ? {} : { clockAheadMs }),
-    };
-  });
-}
-
-function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "failClosed"> {
-  const closed = latest?.failClosedAt(host) ?? [];
-  return closed.length === 0 ? {} : { failClosed: closed };
 }
 
 const NOT_KEPT =

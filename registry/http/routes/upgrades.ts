@@ -8,6 +8,7 @@ import {
   CANARY_SECONDS_MIN,
   type HostUpgrade,
   TRAFFIC_WINDOW_SECONDS_MAX,
+  type UpgradeServers,
   type UpgradesRequest,
   type UpgradesResponse,
 } from "../../../agent/api/session/upgrades.ts";
@@ -22,6 +23,11 @@ import type { GraphDeps } from "./graph.ts";
 
 export interface UpgradeRoutesDeps extends GraphDeps {
   readonly mesh: Mesh;
+  /** Random for each server process. */
+  readonly ownId: string;
+  ownUrls(): readonly string[];
+  /** The URLs of each other server. */
+  otherServers(): UpgradeServers["servers"];
 }
 
 /** Large enough for an order for each of SESSIONS_MAX hosts. */
@@ -50,8 +56,14 @@ const trafficBody = z.strictObject({
 
 type Orders = UpgradesRequest["orders"];
 
-export function upgradeRoutes({ hub, mesh, edges, clock }: UpgradeRoutesDeps) {
+export function upgradeRoutes(deps: UpgradeRoutesDeps) {
+  const { hub, mesh, edges, clock } = deps;
   return new Hono<OperatorEnv>()
+    .get("/v1/upgrades/servers", (c) => {
+      const others = deps.otherServers();
+      const servers = others.length === 0 ? [] : [deps.ownUrls(), ...others];
+      return c.json({ server: deps.ownId, servers } satisfies UpgradeServers);
+    })
     .get("/v1/upgrades", async (c) => {
       const hosts = hub.latest?.hosts ?? [];
       const orders: Orders = hosts.map(({ name }) => ({ host: name, order: { action: "report" } }));

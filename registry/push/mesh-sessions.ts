@@ -1,0 +1,146 @@
+// Gives one view of the agents' sessions at all config servers (ADR 103). The rule: a statement
+// about "all connected agents" covers every server, or names the servers that it lacks.
+import * as z from "zod";
+import type { HostStatus } from "../../agent/api/operator/operator-api.ts";
+import { HostCapabilities } from "../model/host-capabilities.ts";
+import {
+  fitting,
+  missingDataMessage,
+  type OtherServers,
+  type Shares,
+} from "../peers/other-servers.ts";
+import type { MeshState } from "../store/store.ts";
+import { CAPABILITIES_MAX } from "./agent-messages.ts";
+import {
+  connectedHosts,
+  type HostStatusDeps,
+  hostStatuses,
+  sessionStatus,
+  wallTime,
+  withSession,
+} from "./host-statuses.ts";
+import { type Hub, SESSIONS_MAX } from "./hub.ts";
+
+/** `apply --wait` polls the statuses, so this is the delay that other servers add to it. */
+export const SESSIONS_FRESH_MS = 250;
+/** Limit on the distinct agent builds in one response, because hosts can invent capabilities. */
+const BUILDS_MAX = 32;
+const HOSTS_LISTED_MAX = 10;
+
+const hostName = z.string().min(1).max(253);
+export const statusesQuery = z.strictObject({ epoch: z.int().nonnegative() });
+const statusesShare = z.strictObject({
+  hosts: z
+    .array(z.strictObject({ name: hostName, sinceMs: wallTime, status: sessionStatus }))
+    .max(SESSIONS_MAX),
+  isCut: z.boolean(),
+});
+const capabilitiesShare = z.strictObject({
+  builds: z
+    .array(
+      z.strictObject({
+        announced: z.array(z.string().max(128)).max(CAPABILITIES_MAX),
+        hosts: z.array(hostName).max(SESSIONS_MAX),
+      }),
+    )
+    .max(BUILDS_MAX),
+  isCut: z.boolean(),
+});
+
+export interface MeshSessionsDeps extends HostStatusDeps {
+  readonly others: OtherServers;
+  /** The hosts that other servers list in the store, a few seconds stale. It may reject. */
+  seenByOthers(): Promise<ReadonlySet<string>>;
+}
+
+export interface RemoteCapabilities {
+  /** The capabilities of the agents that are connected to other servers. */
+  readonly capabilities: HostCapabilities;
+  /** A sentence for each server whose agents are not included. */
+  readonly missing: readonly string[];
+}
+
+export class MeshSessions {
+  readonly #deps: MeshSessionsDeps;
+
+  constructor(deps: MeshSessionsDeps) {
+    this.#deps = deps;
+  }
+
+  /**
+   * The status of each host. If `missing` has a sentence, a host that appears disconnected may be
+   * connected. For a host with two sessions this server's own wins, or else the newest.
+   */
+  async statuses(
+    state: Pick<MeshState, "epoch" | "hosts">,
+  ): Promise<{ readonly hosts: readonly HostStatus[]; readonly missing: readonly string[] }> {
+    const response = await this.#deps.others.query({
+      topic: "statuses",
+      body: { epoch: state.epoch },
+      schema: statusesShare,
+      freshMs: SESSIONS_FRESH_MS,
+    });
+    const remote = new Map(
+      response.shares
+        .flatMap(({ share }) => share.hosts)
+        .sort((a, b) => a.sinceMs - b.sinceMs)
+        .map(({ name, status }) => [name, status]),
+    );
+    const hosts = hostStatuses(state, this.#deps).map((own) =>
+      own.isConnected ? own : withSession(own, remote.get(own.name)),
+    );
+    const missing = missingIn(response);
+    return { hosts, missing: missing.length > 0 ? missing : await this.#unaccounted(hosts) };
+  }
+
+  /** Never rejects. */
+  async remoteCapabilities(): Promise<RemoteCapabilities> {
+    const response = await this.#deps.others.query({
+      topic: "capabilities",
+      body: {},
+      schema: capabilitiesShare,
+      freshMs: SESSIONS_FRESH_MS,
+    });
+    const capabilities = new HostCapabilities();
+    for (const { announced, hosts } of response.shares.flatMap(({ share }) => share.builds))
+      capabilities.recordAll(hosts, announced);
+    return { capabilities, missing: missingIn(response) };
+  }
+
+  /** Finds sessions at servers that cannot be queried, such as those behind one shared URL. */
+  async #unaccounted(hosts: readonly HostStatus[]): Promise<string[]> {
+    if (hosts.every(({ isConnected }) => isConnected)) return [];
+    const listed = await this.#deps.seenByOthers().catch(() => undefined);
+    if (listed === undefined) return ["The other config servers' sessions cannot be read."];
+    const names = hosts.filter((one) => !one.isConnected && listed.has(one.name));
+    if (names.length === 0) return [];
+    const text = hostListText(names.map(({ name }) => name));
+    return [`Consul lists a session of ${text} at a config server that did not report it.`];
+  }
+}
+
+/** This server's response to the query of `statuses()`. */
+export function statusesShareOf(epoch: number, deps: HostStatusDeps) {
+  const all = connectedHosts(epoch, deps);
+  const hosts = fitting(all);
+  return { hosts, isCut: hosts.length < all.length };
+}
+
+/** This server's response to the query of `remoteCapabilities()`. Common builds come first. */
+export function capabilitiesShareOf(hub: Hub) {
+  const all = hub.connectedBuilds().sort((a, b) => b.hosts.length - a.hosts.length);
+  const builds = fitting(all.slice(0, BUILDS_MAX));
+  return { builds, isCut: builds.length < all.length };
+}
+
+const missingIn = ({ shares, missing }: Shares<{ readonly isCut: boolean }>): string[] => [
+  ...missing,
+  ...shares.flatMap(({ url, share }) =>
+    share.isCut ? missingDataMessage(url, "its list of hosts was truncated") : [],
+  ),
+];
+
+export function hostListText(hosts: readonly string[]): string {
+  const more = hosts.length - HOSTS_LISTED_MAX;
+  return `${hosts.slice(0, HOSTS_LISTED_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
+}

@@ -1,0 +1,126 @@
+// Tests the view of all servers' sessions, through the servers' real routes in virtual time.
+import { expect, test } from "bun:test";
+import { waitForAgents } from "../../../cli/client/wait-for-agents.ts";
+import { LinkedServers } from "../../../test/support/server/linked-servers.ts";
+import { PushedAgent, PushedMesh } from "../../../test/support/server/pushed-mesh.ts";
+import { versionSkewProblems } from "../../changes/version-skew.ts";
+import { topic } from "../../http/peers.ts";
+import { SqliteStore } from "../../store/sqlite.ts";
+import {
+  capabilitiesShareOf,
+  MeshSessions,
+  SESSIONS_FRESH_MS,
+  statusesQuery,
+  statusesShareOf,
+} from "../mesh-sessions.ts";
+
+const DENY = {
+  apiVersion: "security.istio.io/v1",
+  kind: "AuthorizationPolicy",
+  metadata: { name: "none", namespace: "istio-system" },
+  spec: { action: "DENY", rules: [{}] },
+};
+
+/** Servers a and b on one store. Host vm1 is connected to a, and vm2 to b. */
+async function twoServers() {
+  const link = new LinkedServers();
+  const store = new SqliteStore({ path: ":memory:", epoch: 1 });
+  const [a, b] = [new PushedMesh(store), new PushedMesh(store)];
+  await a.mesh.open();
+  await a.join("vm1", [], "10.0.0.1");
+  await a.join("vm2", [], "10.0.0.2");
+  await b.mesh.open();
+  const factsOf = ({ hub }: PushedMesh) => ({
+    hub,
+    members: () => [],
+    flappingAddress: () => undefined,
+  });
+  link.serve("b", {
+    statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, factsOf(b))),
+    capabilities: async () => capabilitiesShareOf(b.hub),
+  });
+  const listed = new Set<string>();
+  const sessions = new MeshSessions({
+    ...factsOf(a),
+    others: link.othersOf("a"),
+    seenByOthers: async () => listed,
+  });
+  new PushedAgent("vm1").connect(a.hub);
+  const vm2 = new PushedAgent("vm2");
+  vm2.connect(b.hub);
+  await a.settle();
+  await b.settle();
+  const status = async () => {
+    const state = await store.state();
+    return { epoch: state.epoch, version: state.version, ...(await sessions.statuses(state)) };
+  };
+  /** Stores the policy at server a, and returns `apply --wait` for it. */
+  const apply = async () => {
+    const applied = await a.apply([DENY]);
+    if (!applied.ok) throw new Error(applied.error.code);
+    await a.settle();
+    return () =>
+      waitForAgents({ status }, applied.value.version, 2 * SESSIONS_FRESH_MS, {
+        nowMs: () => link.clock.nowMs(),
+        sleep: async (ms) => link.clock.pass(ms),
+      });
+  };
+  /** Server b reads the store, and pushes. */
+  const catchUp = async () => {
+    await b.mesh.open();
+    await b.settle();
+  };
+  return { link, a, b, vm2, listed, sessions, apply, catchUp };
+}
+
+test("apply --wait waits for the agents of another server", async () => {
+  const { apply, catchUp } = await twoServers();
+  const wait = await apply();
+  await expect(wait()).rejects.toThrow(/not on version \d+: vm2$/);
+  await catchUp();
+  expect(await wait()).toMatchObject({ agents: 2, disconnected: [], missing: [] });
+});
+
+test("apply --wait fails if an agent of another server rejects the version", async () => {
+  const { vm2, apply, catchUp } = await twoServers();
+  const wait = await apply();
+  vm2.isRefusing = true;
+  await catchUp();
+  await expect(wait()).rejects.toThrow("vm2: no");
+});
+
+test("apply --wait does not confirm while a silent server may have a host's session", async () => {
+  const { link, a, vm2, apply } = await twoServers();
+  const wait = await apply();
+  link.handlers.delete("b");
+  await expect(wait()).rejects.toThrow(/vm2 \(unknown\)\n.*b:15010 is missing/);
+  vm2.connect(a.hub);
+  await a.settle();
+  expect(await wait()).toMatchObject({ agents: 2, missing: [expect.stringContaining("b:15010")] });
+});
+
+test("apply --wait does not confirm while a server that cannot be queried lists a session", async () => {
+  const { link, listed, apply } = await twoServers();
+  const wait = await apply();
+  link.listed = [];
+  listed.add("vm2");
+  await expect(wait()).rejects.toThrow("Consul lists a session of vm2");
+  listed.clear();
+  expect(await wait()).toMatchObject({ agents: 1, disconnected: ["vm2"] });
+});
+
+test("the version check covers the agents of another server, or warns that it could not", async () => {
+  const { link, a, b, sessions } = await twoServers();
+  const check = async () => {
+    link.clock.pass(SESSIONS_FRESH_MS);
+    const remote = await sessions.remoteCapabilities();
+    const problems = versionSkewProblems([DENY], { hub: a.hub, remote }, false);
+    return problems.map(({ severity, reason }) => `${severity}: ${reason}`);
+  };
+  expect(await check()).toEqual([]);
+  new PushedAgent("vm2", { capabilities: [] }).connect(b.hub);
+  await b.settle();
+  expect(await check()).toEqual([expect.stringMatching(/^error: the agents of vm2 do not/)]);
+  link.handlers.delete("b");
+  expect(await check()).toEqual([expect.stringMatching(/^warning: .*b:15010 is missing/)]);
+});
