@@ -418,7 +418,7 @@ test("operators' requests need an operator's token, and bodies are bounded", asy
   expect([reserved.status, reserved.body.error.code]).toEqual([400, "invalid_grant"]);
 });
 
-test("a host that leaves is removed at once: its session closes and its certificate stops working", async () => {
+test("a host leaves once its agent has stopped, and its certificate then stops working", async () => {
   const credentials = await joined("leaver", ["default/leaver"]);
   const stays = await joined("stayer", ["default/leaver"]);
   const as = { host: credentials };
@@ -430,10 +430,11 @@ test("a host that leaves is removed at once: its session closes and its certific
   await agent.opened();
   agent.hello("leaver");
   await agent.manifest();
+  expect((await apiRequest(registry, "DELETE", "/v1/self", undefined, as)).status).toBe(409);
+  agent.socket.close();
+  while (agent.closed === undefined) await agent.next();
   const left = await apiRequest(registry, "DELETE", "/v1/self", undefined, as);
   expect([left.status, left.body]).toEqual([200, { host: "leaver" } as never]);
-  while (agent.closed === undefined) await agent.next();
-  expect(agent.closed.reason).toBe("this host is not a member any more");
   const status = await operate<MeshStatus>("GET", "/v1/status");
   const names = status.body.hosts.map(({ name }) => name);
   expect([names.includes("leaver"), names.includes("stayer")]).toEqual([false, true]);

@@ -31,6 +31,7 @@ import { EmbeddedCatalog } from "./catalog/embedded.ts";
 import { Mesh } from "./changes/mesh.ts";
 import { AbsentHosts } from "./controllers/absent-hosts.ts";
 import { AdoptController } from "./controllers/adopt-controller.ts";
+import { DuplicateSessions } from "./controllers/duplicate-sessions.ts";
 import { HostAddresses } from "./controllers/host-addresses.ts";
 import { JoinBatches } from "./controllers/join-batches.ts";
 import { RolloutController } from "./controllers/rollout-controller.ts";
@@ -66,6 +67,7 @@ import type { ManifestSigner } from "./push/batch-signer.ts";
 import { Hub } from "./push/hub.ts";
 import {
   capabilitiesShareOf,
+  liveQuery,
   MeshSessions,
   statusesQuery,
   statusesShareOf,
@@ -428,6 +430,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       ...recorderTopics(recorder),
       hosts: topic(hostsQuery, ({ only }) => hostShareOf({ ...sessionFacts, reports }, only)),
       statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, sessionFacts)),
+      session: topic(liveQuery, ({ host }) => meshSessions.liveHere(host)),
       capabilities: async () => capabilitiesShareOf(hub),
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
       minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
@@ -459,6 +462,14 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     await sources.start(config.sources ?? { sources: [] }, config.consul);
     catalogLink = await startCatalogSync(config, deps, { store, hub });
     addresses = trackHostAddresses(deps, { hub, mesh }, gossip, isElsewhere);
+    const duplicates = new DuplicateSessions({
+      ...deps,
+      meshSessions,
+      connectedHosts: () => hub.connectedHosts,
+      addressOf: (host) => hub.recordOf(host)?.addresses[0],
+      refuse: (copy, first) => hub.refuse(copy, first),
+    });
+    if (config.consul !== undefined) duplicates.start();
     absent.start();
     return {
       get url() {
@@ -481,6 +492,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         rollouts?.stop();
         steps.stop();
         addresses?.stop();
+        duplicates.stop();
         absent.stop();
         await presence.stop();
         await sources.stop();
@@ -599,7 +611,6 @@ function trackHostAddresses(
     ...deps,
     activeSessions: () => hub.activeSessions,
     recordOf: (host) => hub.recordOf(host),
-    refuse: (copy, first) => hub.refuse(copy, first),
     move: (host, address) => mesh.moveHost(host, address),
     isElsewhere,
     isSilent: (host) => gossip?.isSilent(host) ?? false,

@@ -6,7 +6,6 @@ import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import {
   type ActiveSession,
   CHECK_EVERY_MS,
-  ELSEWHERE_MS,
   HostAddresses,
   MOVES,
   POOLED_MS,
@@ -21,7 +20,6 @@ let addresses: HostAddresses;
 let active: ActiveSession | undefined;
 let stored: { addresses: readonly string[]; areAddressesPinned: boolean };
 let versions: string[];
-let refused: string[];
 let isElsewhere: boolean;
 let isSilent: boolean;
 /** If set, the store rejects the next address change with this error and writes nothing. */
@@ -31,7 +29,7 @@ beforeEach(() => {
   clock = new VirtualClock();
   active = undefined;
   stored = { addresses: [A], areAddressesPinned: false };
-  [versions, refused, storeError] = [[], [], undefined];
+  [versions, storeError] = [[], undefined];
   [isElsewhere, isSilent] = [false, false];
   addresses = new HostAddresses({
     clock,
@@ -39,7 +37,6 @@ beforeEach(() => {
     log: SILENT_LOG,
     activeSessions: () => (active === undefined ? [] : [active]),
     recordOf: () => stored,
-    refuse: ({ remoteAddress }, first) => refused.push(`${remoteAddress} for ${first}`),
     move: (_, address) => {
       const refusal = storeError;
       storeError = undefined;
@@ -138,14 +135,11 @@ test("after a server start, a host gets time to return from its old address, unl
   expect(versions).toEqual([B]);
 });
 
-test("a clone that connects to another server is denied there, and its address is never stored", async () => {
+test("the address of a clone that connects to another server is never stored", async () => {
   await pass(RETURN_MS);
   isElsewhere = true;
   await connect(B);
-  await pass(ELSEWHERE_MS - 2_000);
-  expect(refused).toEqual([]);
-  await pass(4_000);
-  expect(refused[0]).toBe(`${B} for ${A}`);
+  await pass(60_000);
   expect(versions).toEqual([]);
 });
 
@@ -156,7 +150,7 @@ test("a host that moved from another server gets its new address once that serve
   await pass(20_000);
   isElsewhere = false;
   await pass(CHECK_EVERY_MS);
-  expect([versions, refused]).toEqual([[B], []]);
+  expect(versions).toEqual([B]);
 });
 
 test("an agent that restarts and connects from another of its addresses has not moved, despite stale gossip", async () => {

@@ -4,7 +4,7 @@
 //
 //   stable --session from another address--> moving --host is gone from the old address--> moved
 //                                              \--moved too often (flapping): the old address stays until it settles
-//                                              \--another server has its session at the old address: this one is a clone
+//                                              \--another server has its session at the old address: it stays (duplicate-sessions.ts)
 import type { SeenAt } from "../../agent/api/operator/operator-api.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import { messageOf } from "../../agent/base/errors.ts";
@@ -27,12 +27,6 @@ export const CHECK_EVERY_MS = 2_000;
  */
 export const RETURN_MS = 15_000;
 /**
- * Time for another server to detect that one of its sessions is dead (twice PING_INTERVAL_MS) and
- * publish that.
- */
-export const ELSEWHERE_MS = 30_000;
-
-/**
  * A new agent appears in the gossip pool only after its session starts. For this long, gossip
  * silence may still concern its predecessor.
  */
@@ -50,11 +44,6 @@ export interface HostAddressesDeps {
   /** The sessions that currently represent their hosts. */
   activeSessions(): Iterable<ActiveSession>;
   recordOf(host: string): Pick<HostRecord, "addresses" | "areAddressesPinned"> | undefined;
-  /**
-   * Rejects a session as a clone of the host that another server is connected to at address
-   * `first`.
-   */
-  refuse(copy: Candidate, first: string): void;
   /** Stores the new address. Rejects if the store is unavailable. */
   move(host: string, address: string): Promise<void>;
   /** Whether another server has a session with the host. */
@@ -155,7 +144,7 @@ export class HostAddresses {
   async #settle(moving: PendingMove): Promise<void> {
     const { host } = moving.session;
     const stored = this.#storedAddress(host);
-    if (stored !== undefined && !(await this.#hasLeft(moving, stored))) return;
+    if (stored !== undefined && !(await this.#hasLeft(moving))) return;
     // The state may have changed during the await.
     if (this.#moving.get(host) !== moving || this.#storedAddress(host) !== stored) return;
     const flappingAddress = this.#flapping.get(host);
@@ -170,12 +159,10 @@ export class HostAddresses {
   }
 
   /** Whether no other machine is running as this host at the stored address. */
-  async #hasLeft({ session, sinceMs }: PendingMove, stored: string): Promise<boolean> {
+  async #hasLeft({ session }: PendingMove): Promise<boolean> {
     if (this.#deps.isSilent(session.host)) return true;
     if (this.#nowMs - this.#startedMs < RETURN_MS) return false;
-    if (!(await this.#deps.isElsewhere(session.host))) return true;
-    if (this.#nowMs - sinceMs >= ELSEWHERE_MS) this.#deps.refuse(session, stored);
-    return false;
+    return !(await this.#deps.isElsewhere(session.host));
   }
 
   #markFlapping(

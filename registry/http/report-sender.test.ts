@@ -114,6 +114,23 @@ test("behind NAT, a report from another address waits in case a clone opens a se
   expect([await pooled, await copy]).toEqual(["host", "clone"]);
 });
 
+test("behind NAT, a clone's report is unproven before the clone opens a session", async () => {
+  record = { addresses: [PUBLIC], areAddressesPinned: false };
+  setActive({ ...from(PUBLIC, ORIGINAL), processId: "original" });
+  for (const address of [PUBLIC, "192.0.2.2"])
+    expect(await senderOf({ ...from(address, ORIGINAL), processId: "clone" })).toBe("unproven");
+  expect(await senderOf({ ...from(PUBLIC, ORIGINAL), processId: "original" })).toBe("host");
+});
+
+test("a clone behind the original's NAT address does not lock the restarted original out", async () => {
+  record = { ...record, areAddressesPinned: true };
+  setActive(from(PUBLIC, ORIGINAL));
+  expect(await claim(from(PUBLIC, COPY))).toBe("clone");
+  holder = undefined;
+  clones.vacated("a");
+  expect(await claim(from(PUBLIC, ORIGINAL))).toBe("active");
+});
+
 test("a host with a pinned address can report through a load balancer to a server without its session", async () => {
   record = { ...record, areAddressesPinned: true };
   isElsewhere = true;

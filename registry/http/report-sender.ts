@@ -7,7 +7,10 @@ import { RETURN_MS } from "../controllers/host-addresses.ts";
 import type { Candidate, CloneDetector } from "../push/clone-detector.ts";
 import type { HostRecord } from "../store/store.ts";
 
-/** A clone usually opens its session within this time after its first report. */
+/**
+ * A clone of a machine's memory has the original's process id. It usually opens its session within
+ * this time after its first report.
+ */
 export const CLONE_APPEARS_MS = 3_000;
 
 /**
@@ -39,6 +42,10 @@ export async function senderOfReport(
   if (cloneDetector.isCopy(sender)) return "clone";
   const { host, remoteAddress, ownAddresses = [] } = sender;
   const [home = ""] = addresses;
+  const holder = cloneDetector.holderOf(host);
+  // Behind one NAT address, only the process id tells two machines apart.
+  const isBesideHolder = remoteAddress !== undefined && holder?.remoteAddress === remoteAddress;
+  if (isBesideHolder && holder.processId !== sender.processId) return "unproven";
   if (remoteAddress === undefined || addresses.includes(remoteAddress)) return "host";
   const hasHome = ownAddresses.includes(home);
   // Several machines may share a pinned address (a failover pair), or any address behind NAT. Then
@@ -65,6 +72,7 @@ async function senderBySession(
   const machine = machineOf(sender, holder, home);
   if (machine === "other") return "unproven";
   if (machine === "unknown") {
+    if (holder.processId !== sender.processId) return "unproven";
     await new Promise<void>((resolve) => timers.after(CLONE_APPEARS_MS, resolve));
     if (cloneDetector.isCopy(sender)) return "clone";
   }

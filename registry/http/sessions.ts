@@ -3,7 +3,12 @@
 import type { IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
 import { type WebSocket, WebSocketServer } from "ws";
-import { ADDRESSES_HEADER, ADDRESSES_MAX, type ApiError } from "../../agent/api/session/session.ts";
+import {
+  ADDRESSES_HEADER,
+  ADDRESSES_MAX,
+  type ApiError,
+  PROCESS_HEADER,
+} from "../../agent/api/session/session.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { ipFamily } from "../../agent/base/net/ip-text.ts";
@@ -92,11 +97,12 @@ export class Sessions {
     if (socket.destroyed) return;
     const localAddress = socket.localAddress?.replace(/^::ffff:/, "");
     const ownAddresses = addressesIn(request.headers[ADDRESSES_HEADER]);
+    const processId = request.headers[PROCESS_HEADER]?.toString();
     this.#server.handleUpgrade(request, socket, head, (ws) =>
       this.#serve(
         ws,
         socket,
-        { host: name, remoteAddress, localAddress, ownAddresses },
+        { host: name, remoteAddress, localAddress, ownAddresses, processId },
         notAfterMs,
       ),
     );

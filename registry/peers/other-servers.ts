@@ -43,8 +43,8 @@ export interface PeerQuery<T> {
    */
   readonly sinceMs?: number;
   /**
-   * Only for the time series' background queries, which no reader waits for. They are exempt from
-   * QUERIES_MAX, because a gap would remain for a day.
+   * Only for the server's own queries, which no reader waits for. They are exempt from
+   * QUERIES_MAX, so that readers cannot cause a gap in the time series or hide a clone.
    */
   readonly deadlineMs?: number;
   /** How long the responses are cached. Default: SHARE_FRESH_MS. */

@@ -142,6 +142,8 @@ export interface AgentPeer {
   readonly localAddress?: string | undefined;
   /** The addresses that the machine reports as its own; see ADDRESSES_HEADER. */
   readonly ownAddresses?: readonly string[];
+  /** See PROCESS_HEADER. */
+  readonly processId?: string | undefined;
 }
 
 export class AgentSession {
@@ -149,6 +151,9 @@ export class AgentSession {
   readonly host: string;
   readonly remoteAddress: string | undefined;
   readonly ownAddresses: readonly string[];
+  readonly processId: string | undefined;
+  /** Wall time at which the session began. */
+  readonly sinceMs: number;
   readonly #localAddress: string | undefined;
   readonly #deps: SessionDeps;
   #state: SessionState = "awaiting_hello";
@@ -188,6 +193,8 @@ export class AgentSession {
     this.#localAddress = peer.localAddress;
     this.remoteAddress = peer.remoteAddress;
     this.ownAddresses = peer.ownAddresses ?? [];
+    this.processId = peer.processId;
+    this.sinceMs = deps.clock.wallMs();
     this.#deps = deps;
     this.#decisions = new PendingRequests(deps.timers);
     this.#upgrades = new PendingRequests(deps.timers);

@@ -37,6 +37,8 @@ export interface Candidate {
   readonly remoteAddress: string | undefined;
   /** The addresses that the machine reports as its own. */
   readonly ownAddresses?: readonly string[] | undefined;
+  /** See PROCESS_HEADER. */
+  readonly processId?: string | undefined;
 }
 export interface Holder extends Candidate {
   /** See SessionSocket.isAlive. */
@@ -62,6 +64,8 @@ interface Refused extends SeenAt {
    * Its other addresses, except those shared with the original. It may connect from any of them.
    */
   readonly alsoAt: readonly string[];
+  /** The original connects from the same address, as behind NAT. The address then proves nothing. */
+  readonly isShared: boolean;
 }
 interface Copies {
   readonly copies: Map<string, Refused>;
@@ -138,9 +142,9 @@ export class CloneDetector {
     const isOfHolder = holder?.ownAddresses?.includes(remoteAddress) === true;
     // A running clone connects every 10 s. The addresses of one that is gone may pass to the
     // original.
-    const isThere = ({ address, alsoAt, lastMs }: Refused): boolean =>
+    const isThere = ({ address, alsoAt, lastMs, isShared }: Refused): boolean =>
       nowMs - lastMs <= RESERVATION_MS &&
-      (address === remoteAddress || (alsoAt.includes(remoteAddress) && !isOfHolder));
+      ((address === remoteAddress && !isShared) || (alsoAt.includes(remoteAddress) && !isOfHolder));
     if (![...record.copies.values()].some(isThere)) return false;
     if (holder !== undefined) return holder.remoteAddress !== remoteAddress;
     const { vacantSinceMs } = record;
@@ -201,7 +205,8 @@ export class CloneDetector {
     const originals = first?.ownAddresses;
     const alsoAt = originals && ownAddresses.filter((one) => !originals.includes(one));
     const seen = { address: remoteAddress, sinceMs, lastMs: clock.nowMs() };
-    record.copies.set(remoteAddress, { ...seen, alsoAt: alsoAt ?? before?.alsoAt ?? [] });
+    const isShared = first?.remoteAddress === remoteAddress;
+    record.copies.set(remoteAddress, { ...seen, isShared, alsoAt: alsoAt ?? before?.alsoAt ?? [] });
   }
 
   #decideWithoutProbe(candidate: Candidate): Verdict | undefined {

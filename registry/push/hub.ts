@@ -234,6 +234,11 @@ export class Hub {
     return this.#hosts.get(host);
   }
 
+  /** The host's active session. */
+  sessionOf(host: string): AgentSession | undefined {
+    return this.#sessions.get(host);
+  }
+
   /** The active session of each connected host. */
   get activeSessions(): Iterable<AgentSession> {
     return this.#sessions.values();
@@ -243,14 +248,14 @@ export class Hub {
    * Closes a session that turned out to be a clone's. Another server has the real host's session,
    * from address `first`.
    */
-  refuse({ host, remoteAddress }: Candidate, first: string): void {
+  refuse({ host, remoteAddress }: Candidate, first: string | undefined): void {
     const session = this.#sessions.get(host);
     if (session === undefined || session.remoteAddress !== remoteAddress) return;
     this.cloneDetector.refuse(session, {
       remoteAddress: first,
       ownAddresses: this.recordOf(host)?.addresses,
     });
-    session.close(CLOSE.clone, cloneReason(first));
+    session.close(CLOSE.clone, cloneReason(first ?? "another address"));
   }
 
   /** Drops all state of a removed host, whichever server removed it. */

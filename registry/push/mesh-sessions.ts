@@ -2,15 +2,18 @@
 // about "all connected agents" covers every server, or names the servers that it lacks.
 import * as z from "zod";
 import type { HostStatus } from "../../agent/api/operator/operator-api.ts";
+import { ADDRESSES_MAX } from "../../agent/api/session/session.ts";
 import { HostCapabilities } from "../model/host-capabilities.ts";
 import {
   fitting,
   missingDataMessage,
   type OtherServers,
+  SHARE_DEADLINE_MS,
   type Shares,
 } from "../peers/other-servers.ts";
 import type { MeshState } from "../store/store.ts";
 import { CAPABILITIES_MAX } from "./agent-messages.ts";
+import { SILENCE_WHEN_LOST_MAX_MS } from "./clone-detector.ts";
 import {
   connectedHosts,
   type HostStatusDeps,
@@ -46,6 +49,17 @@ const capabilitiesShare = z.strictObject({
     .max(BUILDS_MAX),
   isCut: z.boolean(),
 });
+
+export const liveQuery = z.strictObject({ host: hostName });
+const address = z.string().max(64);
+const liveSession = z.strictObject({
+  /** Absent: loopback. */
+  remoteAddress: address.optional(),
+  ownAddresses: z.array(address).max(ADDRESSES_MAX).readonly(),
+  sinceMs: wallTime,
+});
+/** A session that has just responded to a ping. */
+export type LiveSession = z.infer<typeof liveSession>;
 
 export interface MeshSessionsDeps extends HostStatusDeps {
   readonly others: OtherServers;
@@ -105,6 +119,38 @@ export class MeshSessions {
     for (const { announced, hosts } of response.shares.flatMap(({ share }) => share.builds))
       capabilities.recordAll(hosts, announced);
     return { capabilities, missing: missingIn(response) };
+  }
+
+  /** The hosts that other servers list in the store, a few seconds stale. It may reject. */
+  listedElsewhere(): Promise<ReadonlySet<string>> {
+    return this.#deps.seenByOthers();
+  }
+
+  /** Pings the host's session at this server. */
+  async liveHere(host: string): Promise<LiveSession | undefined> {
+    const session = this.#deps.hub.sessionOf(host);
+    if (session === undefined || !(await session.isAlive(SILENCE_WHEN_LOST_MAX_MS)))
+      return undefined;
+    const { remoteAddress, ownAddresses, sinceMs } = session;
+    return { remoteAddress, ownAddresses, sinceMs };
+  }
+
+  /**
+   * Has the other servers ping their sessions of the host. Without `isComplete`, a server that did
+   * not respond may have another one. Never rejects.
+   */
+  async liveElsewhere(
+    host: string,
+  ): Promise<{ readonly sessions: readonly LiveSession[]; readonly isComplete: boolean }> {
+    const { shares, missing } = await this.#deps.others.query({
+      topic: "session",
+      body: { host },
+      schema: liveSession.optional(),
+      deadlineMs: SILENCE_WHEN_LOST_MAX_MS + SHARE_DEADLINE_MS,
+      freshMs: 0,
+    });
+    const isComplete = shares.length > 0 && missing.length === 0;
+    return { sessions: shares.flatMap(({ share }) => share ?? []), isComplete };
   }
 
   /** Finds sessions at servers that cannot be queried, such as those behind one shared URL. */

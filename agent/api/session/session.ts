@@ -40,6 +40,11 @@ export const originalInCloneReason = (reason: string): string | undefined =>
  */
 export const ADDRESSES_HEADER = "ironmesh-addresses";
 export const ADDRESSES_MAX = 32;
+/**
+ * A random id of the agent's process, on its session and its requests. It links a report to a
+ * session where NAT hides the addresses. A clone of the machine's memory has the same id.
+ */
+export const PROCESS_HEADER = "ironmesh-process";
 /** Maximum number of port conflicts that one host reports. */
 export const PORT_CONFLICTS_MAX = 256;
 

@@ -4,6 +4,7 @@ import type { ApiError } from "../../api/session/session.ts";
 import { messageOf } from "../../base/errors.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { HttpError, httpRequest, targetOf } from "../../io/http-client.ts";
+import { processHeader } from "./process-header.ts";
 import type { ServerTlsOptions } from "./server-tls.ts";
 
 export const REQUEST_TIMEOUT_MS = 10_000;
@@ -83,7 +84,7 @@ export async function postJson(
         peer: { ...peer, tls: checks, localAddress },
         method: "POST",
         path,
-        headers: { "content-type": "application/json" },
+        headers: { "content-type": "application/json", ...processHeader() },
         body: JSON.stringify(body),
         signal,
       },

@@ -2,6 +2,7 @@
 // substitutes its own implementation.
 import type { ClientOptions, WebSocket } from "ws";
 import { ADDRESSES_HEADER, ADDRESSES_MAX, MESSAGE_BYTES_MAX } from "../../api/session/session.ts";
+import { processHeader } from "../client/process-header.ts";
 import type { ServerTlsOptions } from "../client/server-tls.ts";
 import type { Connection, ConnectionEvents, Transport } from "./server-session.ts";
 
@@ -56,7 +57,7 @@ export class WebSocketTransport implements Transport {
     // The package's types declare a boolean for checkServerIdentity, but node:tls, which runs it,
     // expects an Error or undefined.
     const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX).join(",");
-    const headers = { [ADDRESSES_HEADER]: addresses };
+    const headers = { [ADDRESSES_HEADER]: addresses, ...processHeader() };
     const tls = this.#deps.tls();
     let notAfterMs = endOf(tls.cert);
     const checkServerIdentity: ServerTlsOptions["checkServerIdentity"] = (host, certificate) => {

@@ -14,6 +14,7 @@ import {
   type JoinResponse,
   type MembershipResponse,
   PORT_CONFLICTS_MAX,
+  PROCESS_HEADER,
   READY_MAX,
   type ReadinessRequest,
   type SelfResponse,
@@ -30,6 +31,7 @@ import type { Mesh, Refusal } from "../../changes/mesh.ts";
 import type { JoinBatches } from "../../controllers/join-batches.ts";
 import type { Candidate } from "../../push/clone-detector.ts";
 import type { Hub } from "../../push/hub.ts";
+import type { MeshSessions } from "../../push/mesh-sessions.ts";
 import { type HostRecord, memberSince, type Store } from "../../store/store.ts";
 import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "../check-join.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";
@@ -57,6 +59,7 @@ export interface AgentRoutesDeps extends ReturningLimits, JoinCheckDeps {
   readonly limits: Limits;
   /** Whether another server has a session with the host. */
   isElsewhere(host: string): Promise<boolean>;
+  readonly meshSessions: MeshSessions;
   /** The addresses of this server's machine. */
   hostAddresses(): readonly string[];
   /** This server's build version. */
@@ -174,7 +177,13 @@ async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
   if (!first.ok) return err(refuse(c, 401, "not_a_host", first.error, NEW_TOKEN));
   const body = await readBody(c, schema);
   if (!body.ok) return body;
-  const candidate = { host: first.value.name, remoteAddress, ownAddresses: body.value.addresses };
+  const processId = c.req.header(PROCESS_HEADER);
+  const candidate = {
+    host: first.value.name,
+    remoteAddress,
+    ownAddresses: body.value.addresses,
+    processId,
+  };
   const sender = await senderOfReport(first.value, candidate, {
     ...deps,
     cloneDetector: deps.hub.cloneDetector,

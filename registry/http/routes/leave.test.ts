@@ -10,7 +10,6 @@ import { verified } from "../../../test/support/server/linked-servers.ts";
 import { CloneDetector, type Holder } from "../../push/clone-detector.ts";
 import type { HostRecord } from "../../store/store.ts";
 import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
-import { SESSION_UNLISTED_MS } from "./leave.ts";
 
 type Server = "a" | "b";
 const [PINNED, SECOND, TRANSLATED, COPY] = ["10.0.0.1", "fd00::1", "203.0.113.7", "10.0.0.2"];
@@ -27,9 +26,11 @@ let holders: Map<Server, Holder>;
 /** Servers that list a session of the host in Consul. Undefined: Consul is unavailable. */
 let listed: Set<Server> | undefined;
 let clock: VirtualClock;
+let isOtherUp: boolean;
 
 beforeEach(() => {
   [record, holders, listed, clock] = [HOST, new Map(), new Set(), new VirtualClock()];
+  isOtherUp = true;
 });
 
 function connect(server: Server, remoteAddress: string | undefined): void {
@@ -61,10 +62,14 @@ async function leave(server: Server, remoteAddress: string | undefined): Promise
         return ok({});
       },
     },
-    timers: {
-      after: (ms: number, task: () => void) => {
-        clock.after(ms, task);
-        clock.pass(ms);
+    meshSessions: {
+      liveHere: async () => holders.get(server),
+      liveElsewhere: async () => {
+        const other = holders.get(server === "a" ? "b" : "a");
+        await Promise.resolve();
+        clock.pass(600);
+        const sessions = other === undefined || !isOtherUp ? [] : [other];
+        return { sessions, isComplete: isOtherUp };
       },
     },
     isElsewhere: async () => {
@@ -85,8 +90,9 @@ test.each([PINNED, TRANSLATED])(
     connect("a", original);
     connect("b", COPY);
     stop("b");
-    expect(await leave("b", COPY)).toBe("session_elsewhere");
-    expect(await leave("a", COPY)).toBe("serves_elsewhere");
+    for (const from of [COPY, original])
+      for (const server of ["a", "b"] as const)
+        expect(await leave(server, from)).toBe("serves_elsewhere");
   },
 );
 
@@ -128,9 +134,10 @@ for (const from of [PINNED, SECOND, TRANSLATED, undefined])
     });
   }
 
-test("the host leaves at its own server, when that is slow to unlist the session", async () => {
+test("the host leaves only at its own server while that lists its session and cannot be queried", async () => {
   connect("a", TRANSLATED);
-  stop("a", 2 * SESSION_UNLISTED_MS);
+  stop("a", 5_000);
+  isOtherUp = false;
   expect(await leave("b", TRANSLATED)).toBe("session_elsewhere");
   expect(await leave("a", TRANSLATED)).toBe("left");
 });

@@ -2,43 +2,52 @@
 // must not remove the original (ADR 43).
 import type { Context } from "hono";
 import type { LeaveResponse } from "../../../agent/api/session/session.ts";
-import type { Timers } from "../../../agent/base/clock.ts";
 import type { Issuer } from "../../ca/issuer.ts";
 import type { Mesh } from "../../changes/mesh.ts";
-import type { Candidate } from "../../push/clone-detector.ts";
 import type { Hub } from "../../push/hub.ts";
+import type { LiveSession, MeshSessions } from "../../push/mesh-sessions.ts";
 import type { Store } from "../../store/store.ts";
 import { refuse } from "../errors.ts";
 import { hostOf, NOT_A_MEMBER } from "../host-of.ts";
 import type { Bindings } from "../peer.ts";
-
-/**
- * Servers publish their sessions every second, so an ended one is usually unlisted after this time.
- * `meshctl leave` waits 5 s for the response.
- */
-export const SESSION_UNLISTED_MS = 2_500;
 
 interface LeaveDeps {
   readonly store: Store;
   readonly mesh: Mesh;
   readonly hub: Hub;
   readonly issuer: Issuer;
-  readonly timers: Timers;
+  readonly meshSessions: Pick<MeshSessions, "liveHere" | "liveElsewhere">;
   /** Whether another server has a session with the host. Rejects if the store is unavailable. */
   isElsewhere(host: string): Promise<boolean>;
 }
 
-/** Removes the sender's host, unless the sender may be a clone of it. */
+/**
+ * Removes the sender's host, unless the sender may be a clone of it. `meshctl leave` stops the agent
+ * first, so a session that responds to a ping belongs to another machine, whatever its address.
+ */
 export async function leave(
   c: Context<{ Bindings: Bindings }>,
   deps: LeaveDeps,
-  hasWaited = false,
 ): Promise<Response> {
   const { peer, remoteAddress } = c.env;
-  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store);
-  if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
-  const { name, addresses, areAddressesPinned } = host.value;
-  const servesAt = await servesElsewhere(deps, { host: name, remoteAddress });
+  const first = await hostOf(peer, deps.issuer.trustDomain, deps.store);
+  if (!first.ok) return refuse(c, 401, "not_a_host", first.error);
+  const { name, addresses } = first.value;
+  const isListed = await deps.isElsewhere(name).catch(() => undefined);
+  if (isListed === undefined)
+    return refuse(c, 503, "store_unavailable", "cannot read other servers' sessions from Consul");
+  const [elsewhere, here] = await Promise.all([
+    isListed ? deps.meshSessions.liveElsewhere(name) : { sessions: [], isComplete: true },
+    deps.meshSessions.liveHere(name),
+  ]);
+  const isStored = (address: string | undefined): boolean => addresses.includes(address ?? "");
+  // The host may leave from a stored address while a clone has a session at another server.
+  const isOriginal = (session: LiveSession): boolean =>
+    !isStored(remoteAddress) || isStored(session.remoteAddress ?? remoteAddress);
+  const live = here ?? elsewhere.sessions.find(isOriginal);
+  const servesAt =
+    deps.hub.cloneDetector.servesElsewhere({ host: name, remoteAddress }) ??
+    (live && (live.remoteAddress ?? "a config server's own machine"));
   if (servesAt !== undefined)
     return refuse(
       c,
@@ -49,39 +58,19 @@ export async function leave(
         hint: `run \`meshctl leave\` there, or let an operator run \`meshctl host remove ${name}\``,
       },
     );
-  // A host need not connect from its pinned address. But it stops its agent before leaving, so a
-  // session that persists is another machine's.
-  if (areAddressesPinned && remoteAddress !== undefined && !addresses.includes(remoteAddress)) {
-    const isElsewhere = await deps.isElsewhere(name).catch(() => undefined);
-    if (isElsewhere === undefined)
-      return refuse(c, 503, "store_unavailable", "cannot read other servers' sessions from Consul");
-    if (isElsewhere && hasWaited)
-      return refuse(c, 409, "session_elsewhere", `another server has a session of ${name}`);
-    if (isElsewhere) {
-      await new Promise<void>((resolve) => deps.timers.after(SESSION_UNLISTED_MS, resolve));
-      return leave(c, deps, true); // Repeat all checks: the session may have moved here, or the name to a new host.
-    }
-  }
+  if (!elsewhere.isComplete && !isStored(remoteAddress))
+    return refuse(
+      c,
+      409,
+      "session_elsewhere",
+      `a server that does not respond lists a session of ${name}`,
+    );
+  // The name may have passed to a new host during the pings.
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store);
+  if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
   const removed = await deps.mesh.removeHost(name, `host/${name}`);
   if (removed.ok) return c.json({ host: name } satisfies LeaveResponse);
   return removed.error.code === "not_found"
     ? refuse(c, 401, "not_a_host", NOT_A_MEMBER)
     : refuse(c, 409, removed.error.code, "conflict with concurrent changes to the mesh: try again");
-}
-
-/**
- * The address of the host's agent, if this request comes from elsewhere. A clone must not remove
- * its original from the mesh.
- */
-async function servesElsewhere(
-  { hub, isElsewhere }: LeaveDeps,
-  candidate: Candidate,
-): Promise<string | undefined> {
-  const here = hub.cloneDetector.servesElsewhere(candidate);
-  const record = hub.recordOf(candidate.host);
-  const [stored = candidate.remoteAddress] = record?.addresses ?? [];
-  if (here !== undefined || stored === candidate.remoteAddress) return here;
-  if (record?.areAddressesPinned === true) return undefined; // leave() checks these.
-  // While Consul is unavailable the removal fails anyway, with its own error.
-  return (await isElsewhere(candidate.host).catch(() => false)) ? stored : undefined;
 }
