@@ -11,7 +11,10 @@ import {
   readWorkload,
 } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { servicesWithProviderHeaders } from "../../agent/api/telemetry/provider-headers.ts";
+import {
+  type GuardedProvider,
+  guardedProviders,
+} from "../../agent/api/telemetry/provider-headers.ts";
 import { readServerHost } from "../../agent/policy/compile/gateways/gateway-servers.ts";
 import { selectsNamespace } from "../../agent/policy/compile/inputs/namespace-selector.ts";
 import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
@@ -22,6 +25,9 @@ import { HostResolver, meshHost, wildcardMatches } from "../../agent/policy/matc
 const FULL_NAME = /\.(?:mesh|svc\.cluster\.local)\.?$/i;
 /** An invalid namespace name. A listener that accepts it accepts routes from any namespace. */
 const UNRELATED_NAMESPACE = "-";
+
+/** Ends the host of `NAME.service.consul`, which a service of any namespace may have. */
+const ANY_NAMESPACE = ".*.mesh";
 
 export interface ServerHost {
   readonly host: string;
@@ -38,7 +44,7 @@ export function sharedBy(document: ResourceDocument | undefined): string {
   if (document === undefined) return "";
   const kind = kindOf(document);
   if (kind === "Workload" || kind === "TaskWorkload") return serviceNamesOf(document).join();
-  if (kind === "MeshConfig") return servicesWithProviderHeaders(document).join();
+  if (kind === "MeshConfig") return JSON.stringify(guardedProviders(document));
   const isSharing = ["ServiceEntry", "Gateway", "KubernetesGateway"].includes(kind);
   return isSharing ? JSON.stringify(document.spec) : "";
 }
@@ -51,18 +57,26 @@ function serviceNamesOf(document: ResourceDocument): readonly string[] {
 interface MeshIndex {
   readonly byKind: ReadonlyMap<string, readonly ResourceDocument[]>;
   readonly hosts: HostResolver;
+  /** `hosts` has each canonical host that the provider's service may mean. */
+  readonly providers: readonly (GuardedProvider & { readonly hosts: readonly string[] })[];
 }
 
 export class NamespaceView {
   readonly name: string;
   readonly #byKind: MeshIndex["byKind"];
   readonly #hosts: HostResolver;
+  readonly #providers: MeshIndex["providers"];
   readonly #allowsDangling: boolean;
 
-  private constructor(name: string, { byKind, hosts }: MeshIndex, allowsDangling: boolean) {
+  private constructor(
+    name: string,
+    { byKind, hosts, providers }: MeshIndex,
+    allowsDangling: boolean,
+  ) {
     this.name = name;
     this.#byKind = byKind;
     this.#hosts = hosts;
+    this.#providers = providers;
     this.#allowsDangling = allowsDangling;
   }
 
@@ -83,17 +97,32 @@ export class NamespaceView {
     return (name) => new NamespaceView(name, index, true);
   }
 
-  /** A service of this namespace to which agents send a provider's secret headers, if any. */
+  /** A provider with secret headers that workloads of this namespace may serve, if any. */
   get providerWithHeaders(): string | undefined {
-    return this.#all("MeshConfig")
-      .flatMap((config) =>
-        servicesWithProviderHeaders(config).map((service) => ({ config, service })),
-      )
-      .find(({ config, service }) => {
-        const [host = "", within = config.metadata.namespace] = service.split("/").reverse();
-        return this.namespaceOf(host, within) === this.name;
-      })?.service;
+    return this.#providers.find(({ hasHeaders, hosts }) => hasHeaders && hosts.some(this.#mayServe))
+      ?.service;
   }
+
+  /** A guarded provider to which a DestinationRule of this namespace for `host` may apply, if any. */
+  providerMatching(host: string): string | undefined {
+    const pattern = this.resolve(host);
+    const matches = (one: string): boolean =>
+      one === pattern ||
+      wildcardMatches(pattern, one) ||
+      (one.endsWith(ANY_NAMESPACE) && mayMeanConsulName(pattern, one));
+    return this.#providers.find(({ hosts }) => hosts.some(matches))?.service;
+  }
+
+  readonly #mayServe = (host: string): boolean =>
+    host.endsWith(ANY_NAMESPACE) ||
+    /^[^.]+\.([^.]+)\.mesh$/.exec(host)?.[1] === this.name ||
+    // A writer's labels decide which of its Workloads such an entry selects.
+    this.#all("ServiceEntry").some(
+      (entry) =>
+        entry.metadata.namespace === this.name &&
+        readServiceEntry(entry).workloadSelector !== undefined &&
+        hostsOf(entry).some((one) => one === host || wildcardMatches(one, host)),
+    );
 
   /** True for a service of this namespace, and for `*.NAMESPACE.mesh`. */
   owns(host: string): boolean {
@@ -191,8 +220,28 @@ function indexOf(documents: readonly ResourceDocument[]): MeshIndex {
   const entries = all("ServiceEntry").flatMap((document) =>
     hostsOf(document).map((host) => ({ host, name: host, namespace: "" })),
   );
-  return { byKind, hosts: new HostResolver([...declared, ...entries]) };
+  const hosts = new HostResolver([...declared, ...entries]);
+  const providers = all("MeshConfig").flatMap((config) =>
+    guardedProviders(config).map((provider) => {
+      const [host = "", within = config.metadata.namespace] = provider.service.split("/").reverse();
+      return { ...provider, hosts: possibleHosts(host, within, hosts) };
+    }),
+  );
+  return { byKind, hosts, providers };
 }
+
+/** The index has no discovered services, and those can give a name another meaning. */
+function possibleHosts(written: string, within: string, hosts: HostResolver): string[] {
+  const host = hosts.resolve(written, within);
+  const name = /^([^.]+)\.service\.consul\.?$/i.exec(written)?.[1]?.toLowerCase();
+  if (name !== undefined && host.endsWith(".mesh")) return [host, `${name}${ANY_NAMESPACE}`];
+  const isDeclared = hosts.find(written, within) !== undefined;
+  return isDeclared || host.endsWith(".mesh") ? [host] : [host, `${host}.mesh`];
+}
+
+/** True if the pattern covers `NAME.NAMESPACE.mesh` for some namespace. `any` is `NAME.*.mesh`. */
+const mayMeanConsulName = (pattern: string, any: string): boolean =>
+  pattern.startsWith("*") ? pattern.endsWith(".mesh") : pattern.startsWith(any.split("*")[0] ?? "");
 
 const hostsOf = (entry: ResourceDocument): string[] =>
   readServiceEntry(entry).hosts.map((host) => host.toLowerCase().replace(/\.$/, ""));

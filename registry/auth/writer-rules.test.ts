@@ -1,5 +1,5 @@
 // A writer of the namespace `shop` tries every kind, and the ways in which a resource could reach hosts or other namespaces.
-import { expect, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import { KIND_NAMES, type Kind, typeOf } from "../../agent/api/kinds.ts";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { refOf, titleOf } from "../../agent/api/resource.ts";
@@ -437,6 +437,70 @@ test("nothing that a writer may apply changes how another namespace's host calls
     expect([spec, bankSnapshot(resource(kind, spec))]).toEqual([spec, before]);
   for (const spec of [vs("pay.bank", "web"), vs("web", "pay.bank.mesh")])
     expect(bankSnapshot(resource("VirtualService", spec))).not.toEqual(before);
+});
+
+describe("a writer cannot steer a provider's requests", () => {
+  const provider = (
+    service: string,
+    form = "opentelemetry",
+    more = ", http: {path: /a, headers: [{name: x-key, value: abc}]}",
+  ) =>
+    resource(
+      "MeshConfig",
+      `{extensionProviders: [{name: a, ${form}: {service: ${service}, port: 80 ${more}}}]}`,
+      "istio-system/mesh",
+    );
+  const entry = (hosts: string, more: string, name = "shop/otel") =>
+    resource(
+      "ServiceEntry",
+      `{hosts: [${hosts}], ports: [{number: 80, name: http}], resolution: STATIC, ${more}}`,
+      name,
+    );
+  const [SELECTS, LISTS] = [
+    "workloadSelector: {labels: {a: b}}",
+    "endpoints: [{address: 10.9.0.1}]",
+  ];
+  const refused = (after: ResourceDocument, given: ResourceDocument[], before?: ResourceDocument) =>
+    check?.([{ before, after, subject: after }], [...MESH, ...given]).map(({ path }) => path);
+  const web = MESH.find(
+    ({ kind, metadata }) => kind === "Workload" && metadata.namespace === "shop",
+  ) as ResourceDocument;
+  const relabelled = { ...web, metadata: { ...web.metadata, labels: { a: "b" } } };
+
+  test.each([
+    ["an entry that selects workloads", "otel.example", [entry("otel.example", SELECTS)]],
+    [
+      "such an entry for another namespace's service",
+      "pay.bank.mesh",
+      [entry("pay.bank.mesh", SELECTS)],
+    ],
+    ["such an entry for a wildcard", "otel.corp.example", [entry('"*.corp.example"', SELECTS)]],
+    ["a discovered service's short name", "found.shop", []],
+    ["a name of Consul", "found.service.consul", []],
+  ])("by %s", (_, service, entries) => {
+    const given = [provider(service), ...entries];
+    expect(refused(relabelled, entries, web)).toEqual([]);
+    expect(refused(relabelled, given, web)).toEqual(["metadata.namespace"]);
+    expect(refused(resource("AuthorizationPolicy", "{}"), given)).toEqual(["metadata.namespace"]);
+    const edits = given.map((one) => ({ before: undefined, after: one, subject: one }));
+    expect(escalationCheck(new Set(["shop"]))(edits, MESH)[0]?.reason).toContain("secret headers");
+  });
+
+  test("but may write beside an entry that selects none of its workloads", () => {
+    for (const one of [entry("otel.example", LISTS), entry("otel.example", SELECTS, "bank/otel")])
+      expect(refused(relabelled, [provider("otel.example"), one], web)).toEqual([]);
+  });
+
+  test("by a private DestinationRule, which would replace the admin's TLS", () => {
+    const rule = (host: string) => resource("DestinationRule", `{host: "${host}", exportTo: [.]}`);
+    const external = entry("otel.example", LISTS, "istio-system/otel");
+    const authorizer = provider("otel.example", "envoyExtAuthzHttp", ", failOpen: true");
+    for (const config of [provider("otel.example"), authorizer]) {
+      for (const host of ["otel.example", "*.example", "*"])
+        expect(refused(rule(host), [config, external])).toEqual(["spec.host"]);
+      expect(refused(rule("pay.bank.mesh"), [config, external])).toEqual([]);
+    }
+  });
 });
 
 test("a writer cannot write in the namespace of a provider that receives secret headers", () => {

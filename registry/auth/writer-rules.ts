@@ -124,7 +124,8 @@ const problem = ({ subject }: Edit, path: string, reason: string): Problem => ({
  */
 function* violationsOf({ before, after, subject }: Edit, own: NamespaceView): Iterable<Violation> {
   const kind = kindOf(subject);
-  if (kind === "Workload") return yield* workloadViolations(before, after);
+  if (kind === "Workload")
+    return yield* [...specViolations(subject, own), ...workloadViolations(before, after)];
   if (!isWritable(kind))
     return yield ["kind", `is ${subject.kind}, which affects hosts or other namespaces`];
   const fresh = after === undefined ? [] : specViolations(after, own);
@@ -140,12 +141,13 @@ export function specViolations(document: ResourceDocument, own: NamespaceView): 
   // checkResource() has validated each spec against the schema of its kind.
   const rule = (isWritable(kind) ? RULES[kind] : undefined) as Rule<Kind> | undefined;
   // Policies, logs and traces of that namespace see the headers, and routes can send them elsewhere.
-  const provider = isWritable(kind) ? own.providerWithHeaders : undefined;
+  // A Workload's labels and ports can make it an endpoint of the provider.
+  const provider = isKindWith(kind, "role", "writer") ? own.providerWithHeaders : undefined;
   if (provider !== undefined)
     return [
       [
         "metadata.namespace",
-        `has the provider ${provider}, whose secret headers this resource could reveal`,
+        `may serve the provider ${provider}, whose secret headers this resource could reveal`,
       ],
     ];
   return [...(rule?.(document.spec as SpecOfKind[Kind], own) ?? [])];
@@ -187,6 +189,10 @@ function* destinationRuleViolations(
   const isOwn = own.owns(spec.host);
   if (!isOwn && !own.isPrivate(spec.exportTo) && spec.workloadSelector === undefined)
     yield ["spec.host", `${notOwn(spec.host, own)}: ${KEEP_PRIVATE}`];
+  // The rule would replace the admin's, including its TLS, and its limits could fail the checks.
+  const provider = isOwn ? undefined : own.providerMatching(spec.host);
+  if (provider !== undefined)
+    yield ["spec.host", `covers the provider ${provider}, whose connections an admin configures`];
   yield* trafficPolicyViolations(spec.trafficPolicy, "spec.trafficPolicy", isOwn);
   for (const [i, { trafficPolicy }] of (spec.subsets ?? []).entries())
     yield* trafficPolicyViolations(trafficPolicy, `spec.subsets[${i}].trafficPolicy`, isOwn);

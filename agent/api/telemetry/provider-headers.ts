@@ -23,12 +23,22 @@ export function withoutProviderHeaders<D extends Pick<ResourceDocument, "kind" |
   return { ...document, spec: JSON.parse(text) };
 }
 
-/** The `service` of each provider in a MeshConfig to which agents send such headers. */
-export function servicesWithProviderHeaders({ spec }: ResourceDocument): readonly string[] {
+/** A provider that namespace writers must not influence. */
+export interface GuardedProvider {
+  /** As written in the MeshConfig. */
+  readonly service: string;
+  /** Agents send it secret headers. False: it is only guarded as an external authorizer. */
+  readonly hasHeaders: boolean;
+}
+
+/** The providers of a MeshConfig that receive such headers, or that authorize requests. */
+export function guardedProviders({ spec }: ResourceDocument): readonly GuardedProvider[] {
   const { extensionProviders = [] } = spec as { readonly extensionProviders?: readonly object[] };
-  return extensionProviders.flatMap(Object.values).flatMap((form: unknown) => {
+  return extensionProviders.flatMap(Object.entries).flatMap(([type, form]: [string, unknown]) => {
     if (!isMapping(form) || typeof form["service"] !== "string") return [];
     const hidden = withoutProviderHeaders({ kind: "MeshConfig", spec: form });
-    return JSON.stringify(hidden.spec).includes(HIDDEN_VALUE) ? [form["service"]] : [];
+    const hasHeaders = JSON.stringify(hidden.spec).includes(HIDDEN_VALUE);
+    const isGuarded = hasHeaders || type.startsWith("envoyExtAuthz");
+    return isGuarded ? { service: form["service"], hasHeaders } : [];
   });
 }
