@@ -92,6 +92,7 @@ export async function dryCompile(
       common === undefined
         ? { resources: documents, services }
         : { resources: documents.filter(isLocal), services: [] };
+    work?.beginStep();
     const spentBefore = work?.spent ?? 0;
     const { problems, slotCount } = dryCompileHost(candidate, name, part, work);
     items += part.services.length + part.resources.length + (work?.spent ?? 0) - spentBefore;

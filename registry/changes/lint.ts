@@ -2,7 +2,7 @@
 // no effect, usually because of a typo.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { kindOf } from "../../agent/api/kinds.ts";
+import { isKindWith, kindOf } from "../../agent/api/kinds.ts";
 import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
 import { readKubernetesGateway, readWorkload, titleOf } from "../../agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
@@ -18,6 +18,8 @@ import type { Candidate } from "./compile-hosts.ts";
 import { lintGatewayBindings, lintListeners } from "./lint-gateways.ts";
 
 const LABELS_LISTED_MAX = 5;
+/** The advice in a warning reads all workloads, so the lint stops after this many. */
+const WARNINGS_MAX = 100;
 
 /**
  * Returns warnings for the applied resources, named by `titles`. The candidate is the mesh with
@@ -31,20 +33,18 @@ export function lint(
   const applied = new Set(titles);
   const all = state.resources.map(({ document }) => document);
   const workloads = all.filter(({ kind }) => kind === "Workload" || kind === "WorkloadEntry");
-  return [
-    ...catalog.warnings.filter(({ document = "" }) => applied.has(document)),
-    ...all.flatMap((one) =>
-      applied.has(titleOf(one))
-        ? [
-            ...unmatchedSelector(one, workloads),
-            ...unknownTargets(one, all),
-            ...lintGatewayBindings(one, all),
-            ...lintListeners(one, workloads),
-            ...memberless(one, workloads),
-          ]
-        : [],
-    ),
-  ];
+  const found = catalog.warnings.filter(({ document = "" }) => applied.has(document));
+  for (const one of all.filter((document) => applied.has(titleOf(document)))) {
+    if (found.length >= WARNINGS_MAX) break;
+    found.push(
+      ...unmatchedSelector(one, workloads),
+      ...unknownTargets(one, all),
+      ...lintGatewayBindings(one, all),
+      ...lintListeners(one, workloads),
+      ...memberless(one, workloads),
+    );
+  }
+  return found;
 }
 
 /** By kind: the consequence when a selector matches no Workload. */
@@ -61,8 +61,8 @@ function unmatchedSelector(
   if (Object.keys(wanted).length === 0) return [];
   const { namespace } = document.metadata;
   const isGateway = document.kind === "Gateway";
-  // A Telemetry selects only workloads of its own namespace, also in the root namespace.
-  const isEverywhere = (namespace === ROOT_NAMESPACE && document.kind !== "Telemetry") || isGateway;
+  const isLocal = isKindWith(document.kind, "rootSelector", "namespace");
+  const isEverywhere = (namespace === ROOT_NAMESPACE && !isLocal) || isGateway;
   const labels = workloads
     .filter(({ kind }) => kind === "Workload" || document.kind === "ServiceEntry")
     .filter(({ spec }) => !isGateway || (spec as WorkloadSpec).process?.agent === true)

@@ -536,6 +536,21 @@ test("a WorkloadGroup without members is accepted with a hint on how hosts join 
   expect(namesFor("vm-1")).toEqual(["Workload vms"]);
 });
 
+test("the selector of a ProxyConfig in the root namespace matches only that namespace's workloads", async () => {
+  const metadata = { name: "a", namespace: "shop", labels: { app: "a" } };
+  const spec = { hosts: ["vm-1"], serviceAccount: "a", process: { user: "a" } };
+  const problems = await mesh.validate([
+    { apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata, spec },
+    {
+      apiVersion: "networking.istio.io/v1beta1",
+      kind: "ProxyConfig",
+      metadata: { name: "a", namespace: "istio-system" },
+      spec: { selector: { matchLabels: { app: "a" } }, concurrency: 1 },
+    },
+  ]);
+  expect(problems.map(({ reason }) => reason).join()).toContain("matches no Workload of namespace");
+});
+
 describe("a request with a work limit", () => {
   const many = <T>(length: number, one: (i: number) => T): T[] =>
     Array.from({ length }, (_, i) => one(i));
@@ -571,7 +586,19 @@ describe("a request with a work limit", () => {
     const delegate = istio("VirtualService", { http: [{ match, ...direct }] }, "b");
     for (const documents of [[entry(1_000, 200)], [entry(30, 10), large], [root, delegate]])
       expect(await reasons(...documents)).toEqual([TOO_MUCH_WORK.reason]);
-    expect(await reasons(entry(10, 10), large)).toEqual([]);
+    expect(await reasons(entry(5, 5), large)).toEqual([]);
+  });
+
+  test("is rejected if one step would block the server for long", async () => {
+    const wildcards = (i: number) =>
+      istio(
+        "VirtualService",
+        { hosts: many(1_000, (j) => `*.x${j}.y${i}`), http: [direct] },
+        `v${i}`,
+      );
+    const rule = (i: number) => istio("DestinationRule", { host: `a${i}.example` }, `d${i}`);
+    for (const documents of [[entry(10, 10), large], many(5, wildcards), many(4_000, rule)])
+      expect(await reasons(...documents)).toEqual([TOO_MUCH_WORK.reason]);
   });
 
   test("is rejected if all its documents together have too many regexes", async () => {

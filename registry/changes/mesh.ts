@@ -183,20 +183,18 @@ export class Mesh {
         }));
         for (const one of deleted) results.push({ ref: refOf(one), change: "deleted" });
         const put = dated.filter((_, i) => results[i]?.change !== "unchanged");
+        if (request.workLimit?.admits(put) === false)
+          return err({ code: "invalid_resource", problems: [TOO_MUCH_WORK] });
         const remove = deleted.map(keyOf);
         const edits = editsOf(state, put, remove);
         const refused = refusedEdits(request.check, edits, state);
-        // Warnings may quote the earlier resources of an undo, so its dry run requires the role
-        // too.
-        if (refused.length > 0 && (!request.isDryRun || request.undoes))
-          return err({ code: "forbidden", problems: refused });
         const skewProblems = versionSkewProblems(
           put.map(asSentToAgents),
           { hub: this.#deps.hub, remote },
           request.isForced === true,
         );
-        if (skewProblems.some(({ severity }) => severity === "error"))
-          return err({ code: "agents_cannot_run", problems: skewProblems });
+        const refusal = refusalOf(request, refused, skewProblems);
+        if (refusal !== undefined) return err(refusal);
         const actions = [...lines, ...editLines(edits)];
         const titles = documents.map(titleOf);
         const change = { put, remove, putHosts: [], actions };
@@ -459,8 +457,6 @@ export class Mesh {
     { change, titles, problems, isByWriter = false, workLimit }: Computed,
   ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
     const isEmpty = change.actions.length === 0;
-    if (workLimit?.admits(change.put) === false)
-      return err({ code: "invalid_resource", problems: [TOO_MUCH_WORK] });
     const current = this.#candidates.ofStored(state);
     const stored = isEmpty ? state : stateAfter(state, change);
     const made = isEmpty ? current : this.#candidates.make(stored);
@@ -518,6 +514,17 @@ interface Computed {
   readonly problems: readonly Problem[];
   readonly isByWriter?: boolean;
   readonly workLimit?: WorkLimit | undefined;
+}
+
+function refusalOf(
+  { isDryRun, undoes }: ApplyRequest,
+  refused: readonly Problem[],
+  skewProblems: readonly Problem[],
+): Refusal | undefined {
+  // Warnings may quote the earlier resources of an undo, so its dry run requires the role too.
+  if (refused.length > 0 && (!isDryRun || undoes)) return { code: "forbidden", problems: refused };
+  const isSkewed = skewProblems.some(({ severity }) => severity === "error");
+  return isSkewed ? { code: "agents_cannot_run", problems: skewProblems } : undefined;
 }
 
 const storable = ({ isUnaudited, ...change }: Change) => ({

@@ -11,14 +11,19 @@ import { WorkExceeded, WorkMeter } from "../../agent/policy/compile/inputs/work-
 
 /** The work that a change may add to the dry compile of the stored mesh. */
 export const WORK_MAX = 200_000;
+/** The same for one step that blocks the event loop: building the catalog, or one host's compile. */
+const STEP_WORK_MAX = 30_000;
 const WORK_PER_INSTRUCTION = 0.5;
-/** A stored mesh with less work than this does not justify a second attempt. */
-const STORED_WORK_MIN = WORK_MAX / 10;
+/** Hashing a document, and giving a service its addresses and its units of configuration. */
+const WORK_PER_DOCUMENT = 8;
+const WORK_PER_SERVICE = 6;
+/** A stored mesh with less than this part of both limits does not justify a second attempt. */
+const STORED_PART_MIN = 0.1;
 
 export const TOO_MUCH_WORK: Problem = {
   path: "",
   reason:
-    "the change is too expensive to check, because it has too many regexes, or its hosts, ports, endpoints and routes multiply: send fewer resources at once, or ask an admin",
+    "the change is too expensive to check, because it has too many resources or regexes, or its hosts, ports, endpoints and routes multiply: send fewer resources at once, or ask an admin",
   severity: "error",
 };
 
@@ -35,34 +40,36 @@ export class WorkLimit {
     return this.#regexUnits <= WORK_MAX;
   }
 
-  /** False if the endpoints of these changed documents alone exceed the limit. */
+  /** False if these changed documents, their services and their endpoints are too many for one step. */
   admits(documents: readonly ResourceDocument[]): boolean {
-    const units = documents.reduce((sum, one) => sum + endpointCountOf(one), 0);
+    const units = documents.reduce((sum, one) => sum + WORK_PER_DOCUMENT + catalogWorkOf(one), 0);
     this.#record(units);
-    return units <= WORK_MAX;
+    return units <= STEP_WORK_MAX;
   }
 
   /**
-   * Runs `compile` within WORK_MAX plus the work of `compileStored`, which is measured only if
+   * Runs `compile` within the limits plus the work of `compileStored`, which is measured only if
    * needed. Returns undefined if it exceeds that.
    */
   async run<T>(
     compile: (meter: WorkMeter) => Promise<T>,
     compileStored: (meter: WorkMeter) => Promise<unknown>,
   ): Promise<T | undefined> {
-    const first = await this.#attempt(compile, WORK_MAX);
+    const first = await this.#attempt(compile, new WorkMeter(WORK_MAX, STEP_WORK_MAX));
     if (first !== undefined) return first;
-    const stored = new WorkMeter(Number.POSITIVE_INFINITY);
+    const stored = new WorkMeter(Number.POSITIVE_INFINITY, Number.POSITIVE_INFINITY);
     await compileStored(stored);
-    if (stored.spent < STORED_WORK_MIN) return undefined;
-    return this.#attempt(compile, WORK_MAX + stored.spent);
+    const { spent, largestStep } = stored;
+    if (Math.max(spent / WORK_MAX, largestStep / STEP_WORK_MAX) < STORED_PART_MIN) return undefined;
+    return this.#attempt(compile, new WorkMeter(WORK_MAX + spent, STEP_WORK_MAX + largestStep));
   }
 
   async #attempt<T>(
     compile: (meter: WorkMeter) => Promise<T>,
-    unitsMax: number,
+    meter: WorkMeter,
   ): Promise<T | undefined> {
-    const meter = new WorkMeter(unitsMax);
+    // The previous step was building the catalog, or another compile.
+    await new Promise((resolve) => setImmediate(resolve));
     try {
       return await compile(meter);
     } catch (error) {
@@ -79,13 +86,14 @@ export class WorkLimit {
 }
 
 /** The catalog expands these products before the compiler and its meter run. */
-function endpointCountOf(document: ResourceDocument): number {
+function catalogWorkOf(document: ResourceDocument): number {
   if (kindOf(document) === "Workload") {
     const { hosts, services = [] } = readWorkload(document);
     const ports = services.reduce((sum, service) => sum + service.ports.length, 0);
-    return Math.max(1, hosts?.length ?? 0) * ports;
+    return services.length * WORK_PER_SERVICE + Math.max(1, hosts?.length ?? 0) * ports;
   }
   if (kindOf(document) !== "ServiceEntry") return 0;
   const { hosts, ports = [], endpoints = [] } = document.spec as ServiceEntrySpec;
-  return hosts.length * Math.max(1, ports.length) * (1 + Math.max(1, endpoints.length));
+  const perHost = Math.max(1, ports.length) * (1 + Math.max(1, endpoints.length));
+  return hosts.length * (WORK_PER_SERVICE + perHost);
 }

@@ -4,27 +4,47 @@
 /** Compiling this much of a rule's JSON takes about as long as one cluster or endpoint. */
 const CHARS_PER_UNIT = 100;
 
+/** One comparison of a name with a wildcard, or of labels with a selector, in units. */
+export const COMPARISON_WORK = 0.02;
+
 /** Thrown through the compiler, which has no side effects. The meter's owner catches it. */
 export class WorkExceeded extends Error {}
 
-/** A unit is one cluster, endpoint or short route, and takes 10 to 20 µs. */
+/**
+ * A unit is one cluster, endpoint or short route, and takes 10 to 20 µs. A step is one host's
+ * compile, during which the event loop is blocked.
+ */
 export class WorkMeter {
   readonly #unitsMax: number;
+  readonly #stepUnitsMax: number;
   readonly #sizes = new WeakMap<object, number>();
   #spent = 0;
+  #spentBeforeStep = 0;
+  #largestStep = 0;
 
-  constructor(unitsMax: number) {
+  constructor(unitsMax: number, stepUnitsMax: number) {
     this.#unitsMax = unitsMax;
+    this.#stepUnitsMax = stepUnitsMax;
   }
 
   get spent(): number {
     return this.#spent;
   }
 
+  get largestStep(): number {
+    return this.#largestStep;
+  }
+
+  beginStep(): void {
+    this.#spentBeforeStep = this.#spent;
+  }
+
   /** Call it before the work. Throws WorkExceeded. */
   spend(units: number): void {
     this.#spent += units;
-    if (this.#spent > this.#unitsMax) throw new WorkExceeded();
+    this.#largestStep = Math.max(this.#largestStep, this.#spent - this.#spentBeforeStep);
+    if (this.#spent > this.#unitsMax || this.#largestStep > this.#stepUnitsMax)
+      throw new WorkExceeded();
   }
 
   /** The units for compiling this part of a resource once. */

@@ -24,6 +24,7 @@ import type {
 import type { PortView } from "../../snapshot.ts";
 import type { WholeVirtualService } from "../inputs/delegates.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
+import { COMPARISON_WORK } from "../inputs/work-meter.ts";
 import type { Clusters } from "../services/clusters.ts";
 import { milliseconds } from "../services/destination-rules.ts";
 import type { PortSource, ServiceSource } from "../services/services.ts";
@@ -156,6 +157,7 @@ export class Routes {
     const { hosts, problems } = this.#deps;
     const host = hosts.resolve(rule.spec.hosts[at] ?? "", rule.namespace);
     if (host.startsWith("*")) {
+      problems.work?.spend(this.#wildcards.length * COMPARISON_WORK);
       const known = this.#wildcards.find(({ pattern }) => pattern === host);
       if (known === undefined) this.#wildcards.push({ pattern: host, rules: [rule] });
       else known.rules.push(rule);
@@ -179,6 +181,7 @@ export class Routes {
     const { hosts, services, problems } = this.#deps;
     const found = hosts.find(host, namespace);
     if (found === undefined) {
+      problems.work?.spend(services.length * COMPARISON_WORK);
       const wider = services.find((one) => wildcardMatches(one.host, host));
       const reason =
         wider === undefined
@@ -215,6 +218,7 @@ export class Routes {
         : rules.filter((rule) => isVisible(rule, client));
     const exact = visible(this.#exact.get(host));
     if (exact.length > 0) return exact;
+    this.#deps.problems.work?.spend(this.#wildcards.length * COMPARISON_WORK);
     for (const { pattern, rules } of this.#wildcards)
       if (wildcardMatches(pattern, host) && visible(rules).length > 0) return visible(rules);
     return [];

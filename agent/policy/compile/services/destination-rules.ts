@@ -11,6 +11,7 @@ import type { Labels } from "../../match/labels.ts";
 import { labelsMatch } from "../../match/labels.ts";
 import type { ProblemList } from "../inputs/rule.ts";
 import type { DestinationRule } from "../inputs/sources.ts";
+import { COMPARISON_WORK, type WorkMeter } from "../inputs/work-meter.ts";
 
 export type Subset = NonNullable<DestinationRuleSpec["subsets"]>[number];
 
@@ -47,6 +48,7 @@ type ServiceName = { readonly host: string; readonly namespace: string };
 export class DestinationRules {
   readonly #byNamespace = new Map<string, NamespaceRules>();
   readonly #rootNamespace: string;
+  readonly #work: WorkMeter | undefined;
   /** Rules that are not visible to every namespace. */
   readonly #limited: MergedRule[] = [];
   /** Workloads of this host. */
@@ -60,6 +62,7 @@ export class DestinationRules {
     problems: ProblemList,
   ) {
     this.#workloads = workloads;
+    this.#work = problems.work;
     this.#rootNamespace = rootNamespace;
     for (const rule of rules) this.#add(rule, hosts, problems);
     for (const { exact, wildcards } of this.#byNamespace.values()) {
@@ -140,6 +143,8 @@ export class DestinationRules {
     matches: (rule: MergedRule) => boolean,
   ): MergedRule | undefined {
     const rules = this.#byNamespace.get(namespace);
+    const count = (rules?.exact.get(host)?.length ?? 0) + (rules?.wildcards.length ?? 0);
+    this.#work?.spend(count * COMPARISON_WORK);
     return (
       rules?.exact.get(host)?.find(matches) ??
       rules?.wildcards.find((rule) => matches(rule) && wildcardMatches(rule.host, host))
@@ -161,6 +166,7 @@ export class DestinationRules {
     if (!isWildcard && hosts.find(spec.host, namespace) === undefined)
       problems.warn(title, "spec.host", `means ${host}, and there is no such service`);
     const there = isWildcard ? rules.wildcards : [...(rules.exact.get(host) ?? [])];
+    this.#work?.spend(there.length * COMPARISON_WORK);
     const { exportTo, workloadSelector } = spec;
     const selector = workloadSelector && (workloadSelector.matchLabels ?? {});
     const at = there.findIndex(

@@ -1,11 +1,13 @@
 // Resolves a port's mTLS mode from PeerAuthentications: the workload's, else the namespace's, else
 // the root namespace's. The default is PERMISSIVE.
 // https://istio.io/latest/docs/reference/config/security/peer_authentication/
+
 import type { PeerAuthenticationSpec } from "../../../api/security/security.ts";
 import type { InboundPort, MtlsSource } from "../../local-workload.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsMatch } from "../../match/labels.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
+import { COMPARISON_WORK, type WorkMeter } from "../inputs/work-meter.ts";
 
 export type MtlsMode = InboundPort["mtls"];
 type Policy = Rule<PeerAuthenticationSpec>;
@@ -19,8 +21,10 @@ export class PeerAuthentications {
   #mesh: Policy | undefined;
   readonly #namespaces = new Map<string, Policy>();
   readonly #workloads = new Map<string, Policy[]>();
+  readonly #work: WorkMeter | undefined;
 
   constructor(policies: readonly Policy[], rootNamespace: string, problems: ProblemList) {
+    this.#work = problems.work;
     for (const policy of policies) {
       if (isForWorkloads(policy)) this.#addForWorkloads(policy, rootNamespace, problems);
       else if (policy.namespace === rootNamespace) {
@@ -43,6 +47,7 @@ export class PeerAuthentications {
    * Returns the mode with the resource and field that set it, or undefined if no policy sets one.
    */
   resolve(namespace: string, labels: Labels, port: number): EffectiveMtls | undefined {
+    this.#work?.spend((this.#workloads.get(namespace)?.length ?? 0) * COMPARISON_WORK);
     const policy = this.#workloads
       .get(namespace)
       ?.find(({ spec }) => labelsMatch(spec.selector?.matchLabels ?? {}, labels));

@@ -308,6 +308,7 @@ function entryEndpoints(
     isByHost && lookup !== undefined
       ? [entryEndpoint(spec, namespace, { address: host })]
       : [...own, ...selected];
+  known.problems.work?.spend(all.length);
   return all.flatMap((endpoint) => withLookup(endpoint, lookup, entry, known.problems));
 }
 

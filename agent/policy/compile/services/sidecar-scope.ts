@@ -11,6 +11,7 @@ import { labelsMatch } from "../../match/labels.ts";
 import { hiddenKey, type Service, type ServicePort, type Snapshot } from "../../snapshot.ts";
 import { portProtocol } from "../inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
+import { COMPARISON_WORK } from "../inputs/work-meter.ts";
 import { type ServiceSource, sourceFor } from "./services.ts";
 
 type Sidecar = Rule<SidecarSpec>;
@@ -21,6 +22,12 @@ interface Viewer {
   readonly labels: Labels;
 }
 
+interface Imports {
+  /** Canonical hosts. */
+  readonly exact: ReadonlySet<string>;
+  readonly wildcards: readonly string[];
+}
+
 const isCalledExplicitly = ({ bind, captureMode }: Listener): boolean =>
   bind !== undefined || captureMode === "NONE";
 
@@ -29,6 +36,8 @@ export class SidecarScopes {
   readonly #services: readonly ServiceSource[];
   readonly #hosts: HostResolver;
   readonly #rootNamespace: string;
+  readonly #problems: ProblemList;
+  readonly #imported = new Map<Listener, Map<string, Imports>>();
 
   constructor(
     sidecars: readonly Sidecar[],
@@ -41,6 +50,7 @@ export class SidecarScopes {
     this.#services = services;
     this.#hosts = hosts;
     this.#rootNamespace = rootNamespace;
+    this.#problems = problems;
     const forAll = new Map<string, string>();
     for (const { namespace, title, spec } of sidecars) {
       if (spec.workloadSelector !== undefined) continue;
@@ -93,6 +103,7 @@ export class SidecarScopes {
     if (!isExportedTo(viewer.namespace, service.namespace, service.exportTo)) return false;
     const { egress = [] } = sidecar?.spec ?? {};
     if (sidecar === undefined || egress.length === 0) return true;
+    this.#problems.work?.spend(egress.length * COMPARISON_WORK);
     const ofPort = egress.filter((one) => one.port?.number === port);
     const listeners = ofPort.length > 0 ? ofPort : egress.filter((one) => one.port === undefined);
     return listeners.some(
@@ -138,15 +149,32 @@ export class SidecarScopes {
     );
   }
 
-  #imports({ hosts }: Listener, own: string, service: ServiceSource): boolean {
-    const { host, name, namespace } = service;
-    return hosts.some((text) => {
-      const [of = "", wanted = ""] = text.split("/");
-      if (of !== "*" && (of === "." ? own : of) !== namespace) return false;
-      if (!wanted.startsWith("*")) return this.#hosts.resolve(wanted, namespace) === host;
-      const names = [host, `${name}.${namespace}.svc.cluster.local`];
-      return names.some((one) => one === wanted || wildcardMatches(wanted, one));
+  #imports(listener: Listener, own: string, { host, name, namespace }: ServiceSource): boolean {
+    const { exact, wildcards } = this.#importsFrom(listener, own, namespace);
+    if (exact.has(host)) return true;
+    this.#problems.work?.spend((1 + 2 * wildcards.length) * COMPARISON_WORK);
+    const names = [host, `${name}.${namespace}.svc.cluster.local`];
+    return wildcards.some((wanted) => names.some((one) => wildcardMatches(wanted, one)));
+  }
+
+  /** The hosts that a listener of namespace `own` imports from `namespace`. */
+  #importsFrom(listener: Listener, own: string, namespace: string): Imports {
+    const byNamespaces = this.#imported.get(listener) ?? new Map<string, Imports>();
+    this.#imported.set(listener, byNamespaces);
+    const known = byNamespaces.get(`${own}/${namespace}`);
+    if (known !== undefined) return known;
+    this.#problems.work?.spendOn(listener);
+    const wanted = listener.hosts.flatMap((text) => {
+      const [of = "", host = ""] = text.split("/");
+      return of === "*" || (of === "." ? own : of) === namespace ? host : [];
     });
+    const exact = wanted.filter((host) => !host.startsWith("*"));
+    const imports = {
+      exact: new Set(exact.map((host) => this.#hosts.resolve(host, namespace))),
+      wildcards: wanted.filter((host) => host.startsWith("*")),
+    };
+    byNamespaces.set(`${own}/${namespace}`, imports);
+    return imports;
   }
 }
 

@@ -28,7 +28,12 @@ import { compileAuthorization } from "./authorization.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
-import { listenersServed, type ServicePorts } from "./policy-targets.ts";
+import {
+  listenersServed,
+  type PolicyTarget,
+  policyScopeOf,
+  type ServicePorts,
+} from "./policy-targets.ts";
 import { compileRateLimits } from "./rate-limits.ts";
 import { compileTokenRules } from "./request-authentication.ts";
 
@@ -95,6 +100,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
     }
     const ports = inboundPorts(workload, deps);
     const target = policyTargetOf(workload, deps.sources, deps.hosts);
+    meterPolicies(target, deps);
     const policies = compileAuthorization(deps.sources.AuthorizationPolicy, target, {
       ...deps.mesh,
       ignoresTrailingSlash: ignoresSlashIn(deps.sources),
@@ -140,6 +146,13 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
     });
   }
   return compiled;
+}
+
+/** Each workload compiles its own copy of every AuthorizationPolicy that applies to it. */
+function meterPolicies(target: PolicyTarget, { sources, mesh, problems }: WorkloadsDeps): void {
+  if (problems.work === undefined) return;
+  for (const policy of sources.AuthorizationPolicy)
+    if (policyScopeOf(policy, target, mesh.rootNamespace)) problems.work.spendOn(policy.spec);
 }
 
 /**
