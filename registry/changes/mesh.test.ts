@@ -551,6 +551,20 @@ test("the selector of a ProxyConfig in the root namespace matches only that name
   expect(problems.map(({ reason }) => reason).join()).toContain("matches no Workload of namespace");
 });
 
+test("a forced change reports the problems that it overrides", async () => {
+  const problem = { path: "spec", reason: "would exceed a role", severity: "error" } as const;
+  const policy = {
+    apiVersion: "security.istio.io/v1",
+    kind: "AuthorizationPolicy",
+    metadata: { name: "a" },
+    spec: {},
+  };
+  const request = { documents: [policy], user: "ann", isDryRun: false, check: () => [problem] };
+  expect(await mesh.apply(request)).toMatchObject({ ok: false, error: { code: "forbidden" } });
+  const forced = await mesh.apply({ ...request, isForced: true });
+  expect(forced.ok && forced.value.warnings).toEqual([{ ...problem, severity: "warning" }]);
+});
+
 describe("a request with a work limit", () => {
   const many = <T>(length: number, one: (i: number) => T): T[] =>
     Array.from({ length }, (_, i) => one(i));

@@ -75,7 +75,8 @@ export interface ApplyRequest {
   readonly user: string;
   readonly isDryRun: boolean;
   /**
-   * Store the change even if connected agents cannot enforce all of it. Those agents fail closed.
+   * Only for admins. Stores the change even if `check` rejects it, or connected agents cannot
+   * enforce all of it. Those problems become warnings, and such agents fail closed.
    */
   readonly isForced?: boolean;
   /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
@@ -517,12 +518,14 @@ interface Computed {
 }
 
 function refusalOf(
-  { isDryRun, undoes }: ApplyRequest,
+  { isDryRun, undoes, isForced }: ApplyRequest,
   refused: readonly Problem[],
   skewProblems: readonly Problem[],
 ): Refusal | undefined {
   // Warnings may quote the earlier resources of an undo, so its dry run requires the role too.
-  if (refused.length > 0 && (!isDryRun || undoes)) return { code: "forbidden", problems: refused };
+  // Forcing overrides both checks, so a refusal lists the findings of both.
+  if (refused.length > 0 && !isForced && (!isDryRun || undoes))
+    return { code: "forbidden", problems: [...refused, ...skewProblems] };
   const isSkewed = skewProblems.some(({ severity }) => severity === "error");
   return isSkewed ? { code: "agents_cannot_run", problems: skewProblems } : undefined;
 }

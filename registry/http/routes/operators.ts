@@ -147,12 +147,10 @@ async function applyAs(
   change: Pick<ApplyRequest, "documents" | "undoes" | "workLimit">,
 ): Promise<Response> {
   const isDryRun = c.req.query("dryRun") === "1";
-  const isForced = c.req.query("force") === "1";
   const [user, roles] = [c.get("operator"), c.get("roles")];
+  const isForced = isAdmin(roles) && c.req.query("force") === "1";
   // A reader's dry run is only a diff, so a role warning for each resource would be noise.
-  const isUnchecked = isAdmin(roles)
-    ? isForced
-    : isDryRun && writableNamespaces(roles).length === 0;
+  const isUnchecked = !isAdmin(roles) && isDryRun && writableNamespaces(roles).length === 0;
   const check = isUnchecked ? undefined : await checkFor(roles, deps);
   const isByWriter = check !== undefined && !isAdmin(roles);
   const applied = await deps.mesh.apply({
