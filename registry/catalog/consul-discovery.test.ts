@@ -5,9 +5,10 @@ import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { ConsulCatalogApi, type Instance } from "../consul/catalog-api.ts";
-import { ConsulClient } from "../consul/client.ts";
+import { ConsulClient, ConsulFailure } from "../consul/client.ts";
 import {
   DISCOVERED_INSTANCES_MAX,
   discoverServices,
@@ -71,6 +72,34 @@ beforeAll(async () => {
   consul = await TestConsul.start({ hasAcl: true });
 }, 60_000);
 afterAll(() => consul.stop());
+
+test("a service that cannot be read keeps its instances, is named, and blocks no other one", async () => {
+  const client = new ConsulClient({ url: consul.url, credentials: () => ({ token: undefined }) });
+  const api = new ConsulCatalogApi(client);
+  const instance = { node: "n", nodeAddress: "10.0.0.2", id: "1", address: "", port: 80, tags: [] };
+  api.services = async () => ({ value: ["bad", "consul", "good"], index: 1 });
+  api.instances = async (name) => {
+    if (name === "bad") throw new ConsulFailure("unexpected", "the response is too large", "");
+    return [{ ...instance, meta: {}, weight: 1, status: "passing" }];
+  };
+  const { promise, resolve } = Promise.withResolvers<unknown>();
+  const clock = new VirtualClock();
+  const stop = discoverServices({
+    api,
+    clock,
+    timers: clock,
+    random: new SeededRandom(1),
+    log: SILENT_LOG,
+    known: async () => [service("bad", "10.0.0.1")],
+    discover: async (found, notes) => resolve([found, notes]),
+  });
+  expect(await promise).toEqual([
+    [service("bad", "10.0.0.1"), service("good", "10.0.0.2")],
+    [expect.stringContaining("service bad keeps its last instances")],
+  ]);
+  stop();
+  client.close();
+});
 
 test("a token that loses its read permission gets an empty list, which removes no service", async () => {
   const token = await consul.tokenFor("mesh", RULES);

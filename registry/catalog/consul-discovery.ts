@@ -99,7 +99,7 @@ class Discovery {
     if (wanted.length > DISCOVERED_SERVICES_MAX)
       log.warn("too many services in Consul; ignoring the excess", {
         services: wanted.length,
-        portConflicts: DISCOVERED_SERVICES_MAX,
+        limit: DISCOVERED_SERVICES_MAX,
       });
     const seen = new Map<string, DiscoveredService>();
     const before = new Map((await this.#deps.known()).map((one) => [one.name, one]));

@@ -25,7 +25,7 @@ import {
   SourceFailure,
 } from "./source.ts";
 import type { NomadConfig } from "./sources-file.ts";
-import { partOfTasks } from "./task-services.ts";
+import { partOfTasks, storedTasks } from "./task-services.ts";
 
 const QUERY_GAP_MS = 250;
 const WAIT_MS = 60_000;
@@ -38,6 +38,8 @@ interface Allocation {
   readonly stub: Stub;
   /** Undefined: it could not be parsed. */
   readonly detail: Detail | undefined;
+  /** Why the last read of the detail failed. The next list reads it again. */
+  readonly failure?: string | undefined;
 }
 
 type Config = NomadConfig & { readonly name: string; readonly namespace: string | undefined };
@@ -119,17 +121,28 @@ export class NomadSource implements Source {
     const now = new Map<string, Allocation>();
     await forEachConcurrently(alive, async (stub) => {
       const known = before?.get(stub.ID);
-      if (known?.stub.JobVersion === stub.JobVersion) now.set(stub.ID, { ...known, stub });
-      else {
-        const url = new URL(`/v1/allocation/${stub.ID}?namespace=${namespace}`, server);
-        const response = await this.#client.json(url, { signal }, z.unknown()).catch(unlessGone);
-        if (response === undefined) return;
-        now.set(stub.ID, { stub, detail: allocationDetail.safeParse(response.value).data });
-      }
+      const isCurrent = known?.stub.JobVersion === stub.JobVersion && known.failure === undefined;
+      const url = new URL(`/v1/allocation/${stub.ID}?namespace=${namespace}`, server);
+      const read = isCurrent ? known : await this.#readDetail(url, known, signal);
+      if (read !== undefined) now.set(stub.ID, { ...read, stub });
     });
     this.#allocations.set(namespace, now);
     for (const id of before?.keys() ?? []) if (!now.has(id)) this.#health.delete(id);
     return Number(headers["x-nomad-index"]) || 0;
+  }
+
+  /**
+   * Undefined: Nomad garbage-collected the allocation after the list. If Nomad responds with another
+   * error, the allocation keeps its last detail, so that it blocks no other one.
+   */
+  async #readDetail(url: URL, known: Allocation | undefined, signal: AbortSignal) {
+    try {
+      const { value } = await this.#client.json(url, { signal }, z.unknown());
+      return { detail: allocationDetail.safeParse(value).data };
+    } catch (cause) {
+      if (!(cause instanceof SourceFailure) || cause.status === 0) throw cause;
+      return cause.status === 404 ? undefined : { detail: known?.detail, failure: cause.message };
+    }
   }
 
   /**
@@ -160,11 +173,11 @@ export class NomadSource implements Source {
     const { namespace, cgroupRoot = "nomad.slice" } = this.#config;
     const wasReady = new Map(stored.tasks.map(({ id, isReady }) => [id, isReady]));
     const notes: string[] = [];
-    const found = this.#all.flatMap(({ stub, detail }) => {
-      if (detail === undefined) {
-        notes.push(`allocation ${stub.ID} could not be parsed`);
-        return [];
-      }
+    const found = this.#all.flatMap(({ stub, detail, failure }) => {
+      if (failure !== undefined) notes.push(`allocation ${stub.ID} could not be read: ${failure}`);
+      else if (detail === undefined) notes.push(`allocation ${stub.ID} could not be parsed`);
+      // A stored task keeps its identity and its guarded ports.
+      if (detail === undefined) return storedTasks(stored, ({ id }) => id === stub.ID);
       const verdict = this.#health.get(stub.ID) ?? wasReady.get(stub.ID) ?? false;
       const isHealthy = hasChecks(detail) ? verdict : undefined;
       const address = this.#nodes.get(stub.NodeID) ?? "";
@@ -172,10 +185,4 @@ export class NomadSource implements Source {
     });
     return partOfTasks(found, stored, this.#deps.clock.wallMs(), notes);
   }
-}
-
-/** Ignores a 404: Nomad garbage-collected the allocation between the list and this request. */
-function unlessGone(cause: unknown): undefined {
-  if (cause instanceof SourceFailure && cause.status === 404) return undefined;
-  throw cause;
 }

@@ -4,7 +4,7 @@ import { expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ok } from "../../agent/base/result.ts";
+import { err, ok } from "../../agent/base/result.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 import { COMPARE_EVERY_MS, DISTRUST_EMPTY_MS, SourceRunner, UNSELECTED_GAP_MS } from "./runner.ts";
@@ -20,6 +20,8 @@ function world() {
   const clock = new VirtualClock();
   const store = new SqliteStore({ path: ":memory:", epoch: 1 });
   const outage = { isOn: false };
+  /** The names of services that the mesh rejects. */
+  const invalid = new Set<string>();
   const follow = (name: string) => {
     let sink: Sink | undefined;
     const runner = new SourceRunner(
@@ -44,6 +46,10 @@ function world() {
           const change = compute(state);
           if (change === undefined || Object.values(change).flat().length === 0)
             return ok(undefined);
+          if (change.putDiscovered.some(({ name }) => invalid.has(name))) {
+            const problem = { path: "", reason: "it breaks a route", severity: "error" } as const;
+            return err({ code: "invalid_resource", problems: [problem] });
+          }
           const rest = { put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] };
           return ok(
             await store.commit({
@@ -71,7 +77,7 @@ function world() {
     (await store.state()).discovered.map(
       (one) => `${one.source} ${one.name} ${one.endpoints.map((e) => e.address)}`,
     );
-  return { follow, pass, stored, store, outage };
+  return { follow, pass, stored, store, outage, invalid };
 }
 
 test("a source changes only its own part, and the first source keeps a name until it drops it", async () => {
@@ -155,4 +161,20 @@ test("tasks that no TaskWorkload selects make a version every ten seconds at mos
   expect(await store.state()).toMatchObject({ version: 1, tasks: [{ id: "0" }] });
   await pass(UNSELECTED_GAP_MS);
   expect(await store.state()).toMatchObject({ version: 2, tasks: [{ id: "4" }] });
+});
+
+test("a service that the mesh rejects blocks no other service, is named, and is tried again", async () => {
+  const { follow, pass, stored, invalid } = world();
+  const { runner, report } = follow("nomad");
+  invalid.add("c");
+  report({ services: [..."abcde"].map((name) => web("10.0.0.1", name)) });
+  await pass(0);
+  expect(await stored()).toEqual([..."abde"].map((name) => `nomad ${name} 10.0.0.1`));
+  expect(runner.status).toMatchObject({
+    state: "synced",
+    notes: ["service default/c is not updated: it breaks a route"],
+  });
+  invalid.clear();
+  await pass(COMPARE_EVERY_MS);
+  expect([(await stored()).length, runner.status.notes]).toEqual([5, []]);
 });

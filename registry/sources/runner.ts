@@ -3,7 +3,11 @@
 // affect traffic.
 //
 //   starting -> synced <-> unreachable
-import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
+import {
+  type DiscoveredService,
+  REGISTRY_SOURCE,
+  serviceKey,
+} from "../../agent/api/operator/discovered.ts";
 import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
 import { readTaskWorkload } from "../../agent/api/resource.ts";
 import { Backoff } from "../../agent/base/backoff.ts";
@@ -31,6 +35,8 @@ const WRITE_RETRY_MS = 1_000;
 /** How long an empty first result is distrusted. */
 export const DISTRUST_EMPTY_MS = 600_000;
 const RETRY = { baseMs: 250, maxMs: 10_000 };
+/** Limit on the commits of one write. A source with more rejected services continues later. */
+const ATTEMPTS_MAX = 32;
 const NOTES_MAX = 20;
 const TEXT_MAX = 400;
 
@@ -55,6 +61,8 @@ export class SourceRunner {
   readonly #backoff: Backoff;
   #health: Health;
   #notes: readonly string[] = [];
+  /** By serviceKey(). */
+  readonly #rejected = new Map<string, { readonly note: string; readonly atMs: number }>();
   /** Undefined: the source has no complete view. */
   #read: ((stored: Part) => Part) | undefined;
   /**
@@ -146,16 +154,7 @@ export class SourceRunner {
     this.#isWriting = true;
     let afterMs = COMPARE_EVERY_MS;
     try {
-      const done = await this.#deps.discover(this.source.name, (state) => {
-        const planned = this.#plan(state);
-        if (planned === undefined || !this.#canWait(planned, state)) return planned?.change;
-        afterMs = WRITE_RETRY_MS;
-        return undefined;
-      });
-      if (!done.ok) {
-        const { code, problems } = done.error;
-        throw new Error(`the mesh rejected its changes: ${problems[0]?.reason ?? code}`);
-      }
+      if ((await this.#store()) === "deferred") afterMs = WRITE_RETRY_MS;
       if (this.#read !== undefined) this.#markHealthy();
     } catch (cause) {
       afterMs = WRITE_RETRY_MS;
@@ -164,6 +163,65 @@ export class SourceRunner {
     this.#isWriting = false;
     this.#triedMs = this.#deps.clock.nowMs();
     this.#writeAfter(this.#isDirty ? WRITE_GAP_MS : afterMs);
+  }
+
+  /**
+   * Commits the source's changes. If the mesh rejects them, it commits the changed services in ever
+   * smaller batches, so that one rejected service never blocks the rest. Throws if the mesh also
+   * rejects the change without any service.
+   */
+  async #store(): Promise<"stored" | "deferred"> {
+    let batchMax = Number.POSITIVE_INFINITY;
+    for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
+      const { refusal, batch, left, isDeferred } = await this.#commit(batchMax);
+      if (refusal === undefined) {
+        if (isDeferred) return "deferred";
+        if (left === 0) return "stored";
+        batchMax = Math.max(1, 2 * batch.length);
+        continue;
+      }
+      const reason = refusal.problems.find((one) => one.severity === "error")?.reason;
+      if (batch.length === 0 || refusal.code !== "invalid_resource")
+        throw new Error(`the mesh rejected its changes: ${reason ?? refusal.code}`);
+      // The first retry has no service, because the cause may be a task or a removal.
+      if (attempt === 0) batchMax = 0;
+      else if (batch.length > 1) batchMax = batch.length >> 1;
+      else this.#reject(batch[0] as DiscoveredService, reason);
+    }
+    return "deferred";
+  }
+
+  /** Commits the pending change, with at most `batchMax` of its new or changed services. */
+  async #commit(batchMax: number) {
+    let batch: readonly DiscoveredService[] = [];
+    let [left, isDeferred] = [0, false];
+    const done = await this.#deps.discover(this.source.name, (state) => {
+      [batch, left] = [[], 0];
+      const planned = this.#plan(state);
+      isDeferred = planned !== undefined && this.#canWait(planned, state);
+      if (planned === undefined || isDeferred) return undefined;
+      batch = planned.change.putDiscovered.slice(0, batchMax);
+      left = planned.change.putDiscovered.length - batch.length;
+      return { ...planned.change, putDiscovered: batch };
+    });
+    return { refusal: done.ok ? undefined : done.error, batch, left, isDeferred };
+  }
+
+  #reject(service: DiscoveredService, reason = "it is invalid"): void {
+    const { namespace = "default", name } = service;
+    const note = `service ${namespace}/${name} is not updated: ${reason}`;
+    this.#rejected.set(serviceKey(service), { note, atMs: this.#deps.clock.nowMs() });
+  }
+
+  /** Leaves out the services that the mesh rejected within COMPARE_EVERY_MS, and names them. */
+  #withoutRejected({ change, notes, changedTasks }: PartChange): PartChange {
+    for (const [key, { atMs }] of this.#rejected)
+      if (this.#deps.clock.nowMs() - atMs >= COMPARE_EVERY_MS) this.#rejected.delete(key);
+    const putDiscovered = change.putDiscovered.filter(
+      (one) => !this.#rejected.has(serviceKey(one)),
+    );
+    const rejections = [...this.#rejected.values()].map(({ note }) => note);
+    return { change: { ...change, putDiscovered }, notes: [...rejections, ...notes], changedTasks };
   }
 
   #plan(state: MeshState): PartChange | undefined {
@@ -181,7 +239,9 @@ export class SourceRunner {
       ];
       return undefined;
     }
-    const planned = changeOfPart(this.source.name, part, state, clock.wallMs());
+    const planned = this.#withoutRejected(
+      changeOfPart(this.source.name, part, state, clock.wallMs()),
+    );
     const notes = [...new Set(planned.notes)].map((note) => note.slice(0, TEXT_MAX));
     const more = notes.splice(NOTES_MAX).length;
     this.#notes = more === 0 ? notes : [...notes, `${more} more notes are not shown`];
