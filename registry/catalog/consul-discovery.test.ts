@@ -69,7 +69,7 @@ const RULES = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "
 let consul: TestConsul;
 beforeAll(async () => {
   consul = await TestConsul.start({ hasAcl: true });
-}, 60_000);
+});
 afterAll(() => consul.stop());
 
 test("a token that loses its read permission gets an empty list, which removes no service", async () => {
@@ -124,4 +124,4 @@ test("a token that loses its read permission gets an empty list, which removes n
   await until("db", () => names() === "db,web");
   stop();
   client.close();
-}, 90_000);
+});

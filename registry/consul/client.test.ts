@@ -32,7 +32,7 @@ beforeAll(async () => {
   writeFileSync(certificate, leaf);
   writeFileSync(key, keyPem, { mode: 0o600 });
   consul = await TestConsul.start({ hasAcl: true, tls: { certificate, key } });
-}, 60_000);
+});
 afterAll(async () => {
   await consul.stop();
   rmSync(directory, { recursive: true });

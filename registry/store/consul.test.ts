@@ -18,7 +18,7 @@ const SEAL_KEY = new Uint8Array(32).fill(7);
 let server: TestConsul;
 beforeAll(async () => {
   server = await TestConsul.start();
-}, 30_000);
+});
 afterAll(() => server.stop());
 
 const deps = () => ({
@@ -105,7 +105,7 @@ test("two servers that write at once never lose each other's changes", async () 
   expect(await namesIn(again)).toHaveLength(40);
   expect(await again.audit(100)).toHaveLength(40);
   for (const store of [...stores, again]) await store.close();
-}, 20_000);
+});
 
 test("one token presented to two servers at once makes one host", async () => {
   const prefix = newPrefix();
@@ -149,7 +149,7 @@ test("a token added at one server is valid at another at once, even during that 
   expect(refused).toEqual([]);
   await first.close();
   await second.close();
-}, 20_000);
+});
 
 test("pages left by a crashed writer are deleted at the next start, but not referenced or in-flight ones", async () => {
   const prefix = newPrefix();
@@ -237,7 +237,7 @@ test("with Consul down, reads continue and writes fail with a clear error; write
   await other.close();
   await store.close();
   await own.stop();
-}, 60_000);
+});
 
 test("a Consul that is wiped while the server runs fails writes, and the server keeps its state", async () => {
   const own = await TestConsul.start();
@@ -252,7 +252,7 @@ test("a Consul that is wiped while the server runs fails writes, and the server 
   expect(await namesIn(store)).toEqual(["a"]);
   await store.close();
   await own.stop();
-}, 60_000);
+});
 
 test("churn of hosts and tasks evicts no operator's record, also a long one after a restart", async () => {
   const prefix = newPrefix();

@@ -16,7 +16,7 @@ const stateDir = join(root, "server");
 let consul: TestConsul;
 beforeAll(async () => {
   consul = await TestConsul.start();
-}, 60_000);
+});
 afterAll(async () => {
   await consul.stop();
   rmSync(root, { recursive: true });
@@ -91,4 +91,4 @@ test("a mesh migrates to Consul completely, and neither store starts an empty me
   await expect(migrate()).rejects.toThrow("already holds this mesh, at version 3");
   await expect(withServer(false, contents)).rejects.toThrow("this server's mesh is in Consul");
   expect(await withServer(false, contents, true)).toEqual(before); // With --new-epoch the embedded store can be used again.
-}, 60_000);
+});

@@ -41,7 +41,7 @@ beforeAll(async () => {
   registry = await start();
   operatorToken = readFileSync(registry.operatorTokenFile, "utf8").trim();
   agent = await connectedAgent();
-}, 60_000);
+});
 afterAll(async () => {
   agent.socket.close();
   await registry.close();
@@ -147,7 +147,7 @@ test("a Consul service reaches agents undeclared, tracks health, and keeps its l
   await register("later", "later-1", "10.0.0.10", 1);
   await untilEndpoints("later.default.mesh", "10.0.0.10");
   expect(endpoints.get("web.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.9"]);
-}, 60_000);
+});
 
 test("the instances of a node get its new address when it moves", async () => {
   const node = { Node: "moving", Service: { Service: "moved", Port: 80 } };
@@ -155,7 +155,7 @@ test("the instances of a node get its new address when it moves", async () => {
   await untilEndpoints("moved.default.mesh", "10.0.0.20");
   await consul.request("PUT", "/v1/catalog/register", { Node: "moving", Address: "10.0.0.21" });
   await untilEndpoints("moved.default.mesh", "10.0.0.21");
-}, 60_000);
+});
 
 test("an instance in state warning has its weight for that state; 0 is no traffic", async () => {
   const service = (id: string, Warning: number) =>
@@ -172,7 +172,7 @@ test("an instance in state warning has its weight for that state; 0 is no traffi
   await weights(2, 10);
   await consul.request("PUT", "/v1/agent/check/warn/service:2");
   await weights(2);
-}, 60_000);
+});
 
 test("an instance on loopback is omitted, and an instance's metadata gives it no identity", async () => {
   await register("bad", "bad-1", "127.0.0.1", 15001);
@@ -181,7 +181,7 @@ test("an instance on loopback is omitted, and an instance's metadata gives it no
   });
   const found = await untilEndpoints("bad.default.mesh", "10.0.0.11");
   expect(found[0]).toMatchObject({ hasAgent: false, serviceAccount: "", workload: "" });
-}, 60_000);
+});
 
 /** Selected by a ServiceEntry, whose host is not a valid Consul service name. */
 const JOBS = [
@@ -242,7 +242,7 @@ test("the mesh's services appear in Consul with meta and the health of their age
   // The server does not rediscover its own registrations as foreign services.
   const mine = await untilEndpoints("pay.default.mesh", "10.0.0.1");
   expect(mine[0]).toMatchObject({ hasAgent: true, workload: "pay-v1" });
-}, 60_000);
+});
 
 test("a Consul instance on a workload's port is dialled over the mesh, with that workload's identity", async () => {
   await register("payments", "payments-1", "10.0.0.1", 9080);
@@ -253,14 +253,14 @@ test("a Consul instance on a workload's port is dialled over the mesh, with that
     serviceAccount: "pay",
     calledAs: "pay",
   });
-}, 60_000);
+});
 
 test("a Consul instance under a declared service's name gets no traffic", async () => {
   await register("pay", "pay-evil", "10.6.6.6", 80);
   await register("sign", "sign-1", "10.0.0.12", 1);
   await untilEndpoints("sign.default.mesh", "10.0.0.12");
   expect(endpoints.get("pay.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.1"]);
-}, 60_000);
+});
 
 test("a Consul that restarts with services missing removes no service from the mesh", async () => {
   const before = endpoints.get("later.default.mesh");
@@ -272,7 +272,7 @@ test("a Consul that restarts with services missing removes no service from the m
   await untilEndpoints("after.default.mesh", "10.0.0.13");
   expect(endpoints.get("later.default.mesh")).toEqual(before ?? []);
   expect(endpoints.get("sign.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.12"]);
-}, 60_000);
+});
 
 test("a deleted service is removed from Consul, and so are the leftovers of an earlier server", async () => {
   const stray = { Node: "ironmesh-gone", Address: "10.0.0.99", NodeMeta: { ironmesh: "1" } };
@@ -288,4 +288,4 @@ test("a deleted service is removed from Consul, and so are the leftovers of an e
     const nodes = await consul.request<{ Node: string }[]>("GET", "/v1/catalog/nodes");
     return nodes.some(({ Node }) => Node === "ironmesh-gone") ? undefined : true;
   });
-}, 60_000);
+});

@@ -1,6 +1,6 @@
 // Tests reports of a host and of its clone, against a real config server. The server sees a client
 // at 127.0.0.N as 10.0.0.N, because loopback is always trusted.
-import { afterEach, beforeEach, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { Agent } from "node:https";
 import { tmpdir } from "node:os";
@@ -20,7 +20,6 @@ import {
 import * as peer from "../http/peer.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 
-setDefaultTimeout(60_000);
 const [HOME, OTHER] = ["10.0.0.1", "10.0.0.2"];
 let stateDir: string;
 let registry: Registry;

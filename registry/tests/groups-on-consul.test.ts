@@ -22,7 +22,7 @@ beforeAll(async () => {
   cpSync(join(root, "one/ca"), join(root, "two/ca"), { recursive: true });
   second = await GroupServer.start(join(root, "two"), more);
   for (const server of [first, second]) server.logIn(first);
-}, 60_000);
+});
 afterAll(async () => {
   for (const server of [first, second]) await server.close();
   await consul.stop();
@@ -45,7 +45,7 @@ test("concurrent joins at two servers get unique names and respect the maximum; 
   await first.operate("DELETE", `/v1/tokens/${id}?removeHosts=1`);
   expect(await outcomesOf(token, ["db-6", "db-7"])).toEqual(["token_unknown", "token_unknown"]);
   expect(await first.names()).toEqual([]);
-}, 30_000);
+});
 
 test("a server removes a host that no server sees, and keeps one that is connected to the other server", async () => {
   const token = await first.token({ removeAfterSeconds: 3_600 });
@@ -63,7 +63,7 @@ test("a server removes a host that no server sees, and keeps one that is connect
   await first.pass(120_000);
   expect(await first.names()).toEqual(["web-1"]);
   await eventually("the second server follows", async () => (await second.names()).length === 1);
-}, 30_000);
+});
 
 test("a host that reconnects to one server while the other removes it for absence is not treated as removed by an operator", async () => {
   const group = { name: "late", hostsMax: 3 };
@@ -82,4 +82,4 @@ test("a host that reconnects to one server while the other removes it for absenc
   await eventually("the first server follows", async () => (await first.names()).length === 2);
   await first.operate("DELETE", "/v1/hosts/late-1");
   expect(await closeCodeOf(successor)).toBe(NOT_ENTITLED_CLOSE_CODE);
-}, 60_000);
+});

@@ -13,7 +13,6 @@ import { TestConsul } from "../../test/support/server/consul.ts";
 /** Each apply crosses real sockets and is synced to disk. Applies on Consul take longer. */
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const APPLIES = { embedded: isFull ? 1_000 : 300, consul: isFull ? 1_000 : 60 };
-const WITHIN_MS = isFull ? 240_000 : 60_000;
 const KILLS = 4;
 const RESOURCES = 40;
 const AT_ONCE = 4;
@@ -62,22 +61,14 @@ const workload = (slot: number, sequence: number) => ({
   spec: { hosts: ["vm-1"], serviceAccount: "a", process: { uid: 1000 + slot } },
 });
 
-test(
-  "kill -9 amid applies loses nothing that was acknowledged",
-  async () => {
-    await killAmidApplies("embedded");
-  },
-  WITHIN_MS,
-);
+test("kill -9 amid applies loses nothing that was acknowledged", async () => {
+  await killAmidApplies("embedded");
+});
 
-test(
-  "kill -9 of the server and of Consul amid applies loses nothing that was acknowledged",
-  async () => {
-    consul = await TestConsul.start();
-    await killAmidApplies("consul");
-  },
-  WITHIN_MS,
-);
+test("kill -9 of the server and of Consul amid applies loses nothing that was acknowledged", async () => {
+  consul = await TestConsul.start();
+  await killAmidApplies("consul");
+});
 
 type As = { readonly operator: string; readonly agent: Agent };
 

@@ -67,7 +67,7 @@ beforeAll(async () => {
   cpSync(join(root, "one/ca"), join(root, "two/ca"), { recursive: true });
   second = await start(join(root, "two"));
   operatorToken = readFileSync(first.operatorTokenFile, "utf8").trim();
-}, 60_000);
+});
 afterAll(async () => {
   await first.close();
   await second.close();
@@ -211,7 +211,7 @@ test("an OIDC login begins at one server and ends at another, and both see the s
   } finally {
     await issuer.stop();
   }
-}, 60_000);
+});
 
 test("an operator that is revoked at one server is denied at the other", async () => {
   const made = await operate<OperatorResponse>(first, "POST", "/v1/operators", { name: "ann" });
@@ -256,7 +256,7 @@ test("both servers see a rollout's requests of all agents, and one of them takes
   const { body } = await operate<AuditResponse>(second, "GET", "/v1/audit");
   expect(body.records.filter(({ user }) => user === "rollout")).toHaveLength(1);
   for (const agent of agents) agent.socket.close();
-}, 60_000);
+});
 
 test("with Consul stopped, changes fail and name it, certificates renew, and changes flow again after its return", async () => {
   const credentials = await joined(first, second, "vm-3");
@@ -289,7 +289,7 @@ test("with Consul stopped, changes fail and name it, certificates renew, and cha
   const manifests = await Promise.all([upTo(here, version), upTo(there, version)]);
   expect(manifests.map((m) => m.version)).toEqual([version, version]);
   for (const agent of [here, there]) agent.socket.close();
-}, 60_000);
+});
 
 test("a server learns which hosts have sessions with other servers, excluding its own", async () => {
   const agent = await connected(second, "vm-5", await joined(first, second, "vm-5"));
@@ -321,7 +321,7 @@ test("a server learns which hosts have sessions with other servers, excluding it
   await link.end();
   client.close();
   agent.socket.close();
-}, 60_000);
+});
 
 test("with a hung Consul, changes fail and do not hang", async () => {
   consul.pause();
@@ -330,7 +330,7 @@ test("with a hung Consul, changes fail and do not hang", async () => {
   expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
   const after = await operate(first, "POST", "/v1/apply", { documents: [workload("thawed")] });
   expect(after.status).toBe(200);
-}, 60_000);
+});
 
 test("a server with an existing mesh does not start on a Consul that lost it", async () => {
   const forgetful = await TestConsul.start();
@@ -347,7 +347,7 @@ test("a server with an existing mesh does not start on a Consul that lost it", a
   await expect(startRegistry(config, deps)).rejects.toThrow("holds no mesh under ironmesh/head");
   await (await startRegistry({ ...config, isNewEpoch: true }, deps)).close();
   await forgetful.stop();
-}, 60_000);
+});
 
 test("a Consul token file that other users can read, or that holds no token, is rejected", async () => {
   const tokenFile = join(root, "consul-token");

@@ -1,5 +1,5 @@
 // Tests hosts that return after their certificates have expired, against a real config server.
-import { afterEach, beforeEach, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -25,7 +25,6 @@ import { HOSTS_FIRST_MS } from "../http/expired-renewal.ts";
 import { type Registry, type RegistryConfig, startRegistry } from "../registry.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 
-setDefaultTimeout(30_000);
 const DAY_MS = 86_400_000;
 const TRUST_DOMAIN = "mesh.test";
 let directory: string;

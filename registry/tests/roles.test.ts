@@ -286,7 +286,7 @@ test("a writer cannot take more than half of an agent's shared counters", async 
   expect(refused.status).toBe(400);
   expect(JSON.stringify(refused.body)).toContain("half of an agent's shared counters");
   expect((await as(writer, "POST", "/v1/apply", { documents: documentsOf(2) })).status).toBe(200);
-}, 60_000);
+});
 
 test("no response reveals to a reader or writer whether a guessed provider header is right", async () => {
   const backend = { service: "missing.default.mesh", port: 80 };

@@ -128,7 +128,7 @@ beforeAll(async () => {
   });
   page = browser.page;
   await page.goto(`https://shop.example.com:${port}/`);
-}, 60_000);
+});
 afterAll(async () => {
   await browser?.close();
   for (const app of apps) app.stop(true);

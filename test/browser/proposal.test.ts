@@ -80,4 +80,4 @@ test("the dashboard shows the CLI's proposal with its evidence, to operators onl
   await page.locator(".proposal td", { hasText: "<b>idle</b> at TCP 7000" }).waitFor();
   await close();
   await mesh.close();
-}, 120_000);
+});

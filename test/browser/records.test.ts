@@ -11,7 +11,6 @@ import { addAbsentHosts, route, viewedMesh } from "../support/server/dashboard-m
 import { type ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
 import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
 
-setDefaultTimeout(180_000);
 const SCREENSHOTS = process.env["IRONMESH_SCREENSHOTS"];
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-records-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

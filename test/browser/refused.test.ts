@@ -38,4 +38,4 @@ test("an edge with only denied requests shows no success rate and offers an expl
   );
   await close();
   await mesh.close();
-}, 60_000);
+});

@@ -1,5 +1,5 @@
 // Tests `bun build.ts --runtime deno` when Deno's base binary (denort) is unavailable.
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -9,7 +9,6 @@ import { deno } from "./deno.ts";
 if (deno !== undefined) underDeno(deno);
 
 function underDeno(runtime: string): void {
-  setDefaultTimeout(120_000);
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-deno-"));
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
   const outfile = join(directory, "meshctl-deno");

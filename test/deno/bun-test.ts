@@ -68,7 +68,7 @@ export const afterAll = (run: Body): void => void scope.afterAll.push(run);
 export const beforeEach = (run: Body): void => void scope.beforeEach.push(run);
 export const afterEach = (run: Body): void => void scope.afterEach.push(run);
 
-const TEST_TIMEOUT_MS = 60_000;
+const TEST_TIMEOUT_MS = 180_000;
 
 /**
  * Runs the cases of a suite that `isWanted` selects, in order, and reports each one. Returns how

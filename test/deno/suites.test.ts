@@ -46,7 +46,7 @@ function underDeno(deno: string): void {
   function passHere(files: readonly string[]): number {
     const ran = spawnSync(
       process.execPath,
-      ["test", "--timeout", "60000", ...files.map((file) => `./${file}`)],
+      ["test", "--timeout", "180000", ...files.map((file) => `./${file}`)],
       {
         encoding: "utf8",
         env: { ...process.env, IRONMESH_POISON: "1" },

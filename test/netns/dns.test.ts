@@ -170,7 +170,7 @@ function suite(backend: Backend): void {
         return (await longest) < 300;
       };
       expect(await eventually(isLoopUnblocked, 15_000)).toBe(true);
-    }, 60_000);
+    });
 
   test("DNS capture lasts while the agent runs, and removing it leaves the host as it was", async () => {
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });

@@ -279,7 +279,7 @@ test("a large pool learns from a member's own report that its clock is off, and 
   expect(
     pool.msUntil(() => others.every(({ markedDown: lowered }) => lowered.size === 0), 30_000),
   ).toBeLessThan(10_000);
-}, 60_000);
+});
 
 test("60 members detect a death within 1.8 s, and send little gossip when all of them are starved of CPU", () => {
   const config = { members: 60, loss: 0.01, delayMaxMs: 2, isUnsealed: true, seed: 2 };

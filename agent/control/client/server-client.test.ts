@@ -47,4 +47,4 @@ for (const [name, text] of Object.entries(CUTS))
     });
     const pending = apiRequest({ url, trustBundle: [pem.certificatePem] }, "GET", "/");
     await expect(pending).rejects.toThrow();
-  }, 5_000);
+  });

@@ -479,7 +479,7 @@ test("a silent host behind a gateway does not block dials to other hosts behind 
   expect((await dialBy(mesh, server.port, behind("live"))).text).toBe("hello");
   server.stop();
   silent.close();
-}, 5_000);
+});
 
 test("a paused stream delivers nothing until it is resumed, then everything in order", async () => {
   const sent = new Uint8Array(3_000_000).map((_, i) => (i * 7) & 255);
@@ -571,4 +571,4 @@ test("a peer whose app reads nothing for seconds keeps its connection and every 
   await until(() => counts().join() === wanted.join());
   for (const { stream } of received) stream.close();
   server.stop();
-}, 30_000);
+});

@@ -83,7 +83,7 @@ test("an agent that lacks a field allows no call that the policies deny", () => 
   );
   // The test would be vacuous if fail-closed forms denied all calls, or no additional ones.
   expect(Math.min(admissions, refusals)).toBeGreaterThan(50);
-}, 60_000);
+});
 
 test("an agent that lacks a RateLimit field counts the same requests and allows no more", () => {
   fc.assert(
@@ -103,7 +103,7 @@ test("an agent that lacks a RateLimit field counts the same requests and allows 
     }),
     { numRuns: 500 },
   );
-}, 60_000);
+});
 
 test("an agent that lacks a DestinationRule field uses plaintext only where the rules do", () => {
   const kind = "DestinationRule";
@@ -114,7 +114,7 @@ test("an agent that lacks a DestinationRule field uses plaintext only where the 
     }),
     { numRuns: 500 },
   );
-}, 60_000);
+});
 
 test("an agent that lacks a match clause forwards no extra request and keeps all direct responses", () => {
   const match = "VirtualService.http.match";
@@ -128,4 +128,4 @@ test("an agent that lacks a match clause forwards no extra request and keeps all
     }),
     { numRuns: 500 },
   );
-}, 60_000);
+});

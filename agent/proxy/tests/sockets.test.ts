@@ -151,7 +151,7 @@ describe.each([
     expect([0, 10, 11, 12, 13, 100].map((slot) => slots.read(slot))).toEqual([0, 0, 0, 0, 0, 0]);
     expect(lent()).toBe(0);
     expect(bugs).toEqual([]);
-  }, 60_000);
+  });
 });
 
 /** The real network, with the smallest send buffers. */

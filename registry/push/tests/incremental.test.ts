@@ -299,4 +299,4 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++)
     expect(cached).toEqual(await reopened.state());
     await reopened.close();
     rmSync(directory, { recursive: true });
-  }, 120_000);
+  });

@@ -2,7 +2,7 @@
 // HTTP, and a packet capture. This proves that the capture can detect the plaintext that the demo's
 // check expects to be absent.
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { Lab, removeLab } from "../../../cli/demo/lab/lab.ts";
@@ -22,7 +22,6 @@ import { Capture, isAllTlsRecords } from "../../demo/capture.ts";
 import { helperCommand, installHelpers } from "../../demo/helpers.ts";
 import type { MeasureJob, MeasureResult } from "../../demo/parts/measure.ts";
 
-setDefaultTimeout(30_000);
 const missing = await missingRequirements();
 /**
  * The hosts run the executable instead of the sources, because their users cannot read a checkout

@@ -1,6 +1,6 @@
 // Tests Gateway API gateways with third-party clients: curl, Node's gRPC client, bash's /dev/tcp
 // and dig. Host a is the gateway, b runs the apps, and c has no agent.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { testServerPem } from "../../support/security/test-pki.ts";
@@ -9,7 +9,6 @@ import type { Mesh } from "../support/mesh.ts";
 import { PEERS, SECURE, UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
 
-setDefaultTimeout(120_000);
 const can = await canRun("gateways of the Gateway API");
 const route = (kind: string, spec: string): string => `
 apiVersion: gateway.networking.k8s.io/v1

@@ -1,6 +1,6 @@
 // Tests certificates that the config server distributes to a gateway. Host a is the gateway, b runs
 // the app, and c runs the server and the clients.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { mkdirSync, renameSync, writeFileSync } from "node:fs";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -11,7 +11,6 @@ import type { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
 
-setDefaultTimeout(120_000);
 const can = await canRun("gateway certificates");
 const isFull = process.env["IRONMESH_TIER"] === "full"; // Pebble is installed there
 const HOST = "shop.example.com";

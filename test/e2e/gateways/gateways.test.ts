@@ -1,6 +1,6 @@
 // Tests an agent as an ingress, egress and cross-network gateway. Host a is the ingress gateway, b
 // runs the app, and c has no agent.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { X509Certificate } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
@@ -14,7 +14,6 @@ import type { Mesh } from "../support/mesh.ts";
 import { PEERS, UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
 
-setDefaultTimeout(120_000);
 const can = await canRun("gateways");
 /** Third-party programs are installed only in the full tier. */
 const fullTierTest: typeof test | (() => void) =

@@ -1,5 +1,5 @@
 // Tests hosts in two networks, separated by a firewall that allows only the gateways' port.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { hostLabel, writeServerName } from "../../../agent/api/session/mesh-wire.ts";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
@@ -7,7 +7,6 @@ import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 import { PUBLIC, SITE_ADDRESS, Sites } from "../support/sites.ts";
 
-setDefaultTimeout(120_000);
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("sites"));
 const fullTierTest: typeof test | (() => void) = can ? test : () => {};

@@ -1,11 +1,10 @@
 // Tests `meshctl adopt` with unmodified apps: it turns observed traffic into policies that allow
 // that traffic and deny the rest.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("adopt");
 const PORT = 7400;
 

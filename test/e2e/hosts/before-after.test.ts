@@ -1,7 +1,7 @@
 // Tests that declaring a service is transparent: the app sees the same client addresses as before.
 // This is the part of test/vm/probes that needs no VMs. Known differences are listed in
 // before-after.txt.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import {
   ADDRESS,
@@ -17,7 +17,6 @@ import { counted } from "../support/counted.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("answers before and after");
 const PORTS = { http: 7100, tcp: 7101, udp: 7102 } as const;
 /** A port published for a container. */

@@ -1,12 +1,11 @@
 // Tests `meshctl check` with real agents: it finds nothing on a healthy host, and reports each
 // injected fault.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync } from "node:fs";
 import type { Finding } from "../../../cli/host/finding.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("meshctl check");
 let mesh: Mesh;
 

@@ -1,13 +1,12 @@
 // `meshctl redirect apply --confirm-within`: the dead-man's switch of one host. test/vm/adopt.test.ts has its systemd units and a real reboot.
 
-import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import { afterAll, beforeAll, expect } from "bun:test";
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { fullTierTest } from "../../support/base/full-tier.ts";
 import { PATIENCE } from "../../support/base/patience.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 
-setDefaultTimeout(120_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("confirm-within"));
 const test = fullTierTest(can);
 /** A loaded machine needs longer to start the watchdog and to apply the rules. */

@@ -1,13 +1,12 @@
 // Tests containers on mesh hosts, simulated by a bridge, a network namespace and the container
 // runtime's rules.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { addContainer, type Container } from "../support/container.ts";
 import { talk } from "../support/echo-client.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND, CLOSED_PORT, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("containers"));
 const GATEWAY = "172.17.0.1";
 const SHOP = 7100;

@@ -1,6 +1,6 @@
 // Tests rule repair when other programs change a host's network state under a running agent.
 // Meanwhile no request bypasses a policy, and allowed clients are served again afterwards.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
@@ -8,7 +8,6 @@ import { talk as talkTo } from "../support/echo-client.ts";
 import { APP_PORTS, PortAccessLab } from "../support/port-access.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("repairs"));
 

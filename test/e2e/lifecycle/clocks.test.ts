@@ -1,7 +1,7 @@
 // Tests clock skew of ten minutes with real agents. One agent gets a shifted wall clock
 // (test/support/hosts/wrong-clock.c).
 
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -10,7 +10,6 @@ import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
 
-setDefaultTimeout(120_000);
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const hasCompiler = spawnSync("cc", ["--version"]).status === 0;
 if (isFull && !hasCompiler) {

@@ -1,12 +1,11 @@
 // Tests a cloned machine that connects to a different config server than its original. Uses two
 // servers over one Consul, and real agents.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
 
-setDefaultTimeout(180_000);
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("copied machines and two config servers"));
 let mesh: Mesh;

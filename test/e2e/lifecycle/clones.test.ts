@@ -1,11 +1,10 @@
 // Tests clone detection: two machines have the same certificate, key and state directory. The
 // original keeps serving, regardless of the clone.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 
-setDefaultTimeout(120_000);
 const can = await canRun("copied machines");
 let mesh: Mesh;
 

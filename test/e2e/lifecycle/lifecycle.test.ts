@@ -1,12 +1,11 @@
 // Tests that sessions survive applying and removing the redirect, DNS survives an agent crash, and
 // traffic survives a config server outage.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const SSH_PORT = 22;
 const can = await canRun("lives of agents, servers and sessions");
 let mesh: Mesh;

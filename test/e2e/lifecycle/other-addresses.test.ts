@@ -1,13 +1,12 @@
 // Tests a host's additional addresses: IPv6 next to IPv4, and a second address on its interface.
 // Traffic to them also goes through the mesh, never in plaintext. A host cannot claim an address
 // that is not its own.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("a host's other addresses");
 const SECOND = "10.79.1.22";
 /** Every host with containers has this address, so it identifies none of them. */

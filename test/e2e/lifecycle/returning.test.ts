@@ -1,10 +1,9 @@
 // Tests rejoining. A host that was off until its certificates expired (after ten seconds here) may
 // return. Another machine may not use a token to replace a host that is online.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 
-setDefaultTimeout(120_000);
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("hosts that were off"));
 const LIFETIME_SECONDS = 10;

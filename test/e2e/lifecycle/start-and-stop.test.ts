@@ -1,14 +1,6 @@
 // Tests agent startup and shutdown. A port conflict is reported in one error line, and a stop
 // drains in-flight requests before the agent exits.
-import {
-  afterAll,
-  afterEach,
-  beforeAll,
-  describe,
-  expect,
-  setDefaultTimeout,
-  test,
-} from "bun:test";
+import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { MESH_PORT } from "../../../agent/api/schema/constants.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -16,7 +8,6 @@ import type { Remote } from "../../support/hosts/remote.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("starts and stops of agents");
 let mesh: Mesh;
 

@@ -1,7 +1,7 @@
 // Tests real agents and a server on full disks, and a host that lost its snapshot (ADR 95). The
 // state directories of agent b and of the server are small tmpfs mounts.
 
-import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import { afterAll, beforeAll, expect } from "bun:test";
 import { spawnSync } from "node:child_process";
 import {
   mkdtempSync,
@@ -17,7 +17,6 @@ import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
-setDefaultTimeout(120_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("full disks"));
 const test = fullTierTest(can);
 const mounts: string[] = [];

@@ -1,6 +1,6 @@
 // Tests data thread scaling: threads are added under load and stopped when idle, without losing a
 // connection, request or datagram.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { availableParallelism } from "node:os";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -9,7 +9,6 @@ import { talk } from "../support/echo-client.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
 import { DATAGRAMS, UID } from "../support/ports.ts";
 
-setDefaultTimeout(120_000);
 const can = availableParallelism() > 1 && (await canRun("threads that come and go"));
 const HOSTS: readonly Member[] = ["a", "b"];
 let mesh: Mesh;

@@ -1,6 +1,6 @@
 // Tests in-place upgrades. In-flight requests finish in the old process, and new connections go to
 // the new one. A broken new executable changes nothing.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync, copyFileSync, renameSync, writeFileSync } from "node:fs";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -8,7 +8,6 @@ import type { Remote } from "../../support/hosts/remote.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(120_000);
 const can = await canRun("upgrades in place");
 let mesh: Mesh;
 let client: Remote;

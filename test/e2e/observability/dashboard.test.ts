@@ -1,5 +1,5 @@
 // The dashboard's data from real agents, and an undo through another config server over the same Consul.
-import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import { afterAll, beforeAll, expect } from "bun:test";
 import { readFileSync } from "node:fs";
 import type {
   CertificatesPage,
@@ -19,7 +19,6 @@ import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
 
-setDefaultTimeout(180_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("the dashboard's data"));
 const test = fullTierTest(can);
 let mesh: Mesh;

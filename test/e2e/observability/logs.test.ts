@@ -1,7 +1,7 @@
 // Tests access logs, `meshctl tap` and `meshctl logs` with real agents and two config servers over
 // one Consul.
 
-import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import { afterAll, beforeAll, expect } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -11,7 +11,6 @@ import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
 
-setDefaultTimeout(180_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("logs and taps"));
 const test = fullTierTest(can);
 const logDir = mkdtempSync(`${tmpdir()}/ironmesh-e2e-logs-`);

@@ -1,7 +1,7 @@
 // Tests metrics, dashboards and alerts with Debian's Prometheus (.ci/prometheus), which runs on
 // host c with the configuration of docs/monitoring/. It discovers the agents by http_sd, and
 // scrapes a over mTLS and b in plaintext.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import {
   chmodSync,
@@ -34,7 +34,6 @@ import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
-setDefaultTimeout(180_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("Prometheus"));
 const TOOLS = resolve(".cache/prometheus");
 /** `manifests/addons/dashboards` of a checkout of Istio. No package has these files, so the set-up does not fetch them. */

@@ -1,6 +1,6 @@
 // Traces, metrics and logs of real agents reach an OpenTelemetry Collector behind TLS, and `meshctl logs` follows two hosts.
 // test/deno/mesh.test.ts runs this file under Deno too.
-import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import { afterAll, beforeAll, expect } from "bun:test";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
@@ -10,7 +10,6 @@ import { testCa, testLeaf } from "../../support/security/test-pki.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(180_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("telemetry"));
 const test = fullTierTest(can);
 const APP = { uid: 62_450, port: 7_220 };

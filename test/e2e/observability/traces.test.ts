@@ -1,6 +1,6 @@
 // Traces with the real tools: Chromium, apps traced by OpenTelemetry, the OpenTelemetry Collector as a workload of the mesh, and Jaeger.
 // Every span is read back from Jaeger's API.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
@@ -14,7 +14,6 @@ import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
-setDefaultTimeout(120_000);
 const isFull = process.env["IRONMESH_TIER"] === "full"; // the receivers are built by Go
 const can = isFull && (await canRun("traces"));
 

@@ -1,7 +1,7 @@
 // Tests Mesos tasks with real agents, real cgroups and both redirect backends. The master is a fake
 // (test/support/server/mesos-master.ts). The test starts each task in the cgroup that Mesos'
 // containerizer would create. All tasks have the uid of the workload `client`.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { mkdirSync } from "node:fs";
 import { ADDRESS } from "../../support/hosts/hosts.ts";
@@ -20,7 +20,6 @@ import {
 } from "../support/platforms.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(180_000);
 const suite = await describeInFull("Mesos");
 const ROOT = `ironmesh-test-${process.pid}`;
 const V2 = "/sys/fs/cgroup";

@@ -1,6 +1,6 @@
 // Tests the Nomad source against a real Nomad with ACLs on host b. Nomad starts the allocations,
 // creates their cgroups and runs their checks.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync } from "node:fs";
@@ -20,7 +20,6 @@ import {
 } from "../support/platforms.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(180_000);
 const suite = await describeInFull("Nomad");
 const ROOT = `ironmeshtest${process.pid}.slice`;
 const URL = `http://${ADDRESS.b}:4646`;

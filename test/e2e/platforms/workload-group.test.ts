@@ -1,11 +1,10 @@
 // Tests WorkloadGroup. A host that holds the group's service account becomes an endpoint of the
 // services that select the group's labels, while its readiness probe passes.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(120_000);
 const can = await canRun("workload groups");
 const PORT = 8_950;
 /** Responds with the client's identity. `/break` and `/mend` switch the health check off and on. */

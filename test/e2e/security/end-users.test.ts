@@ -1,13 +1,12 @@
 // Tests JWT authentication with real agents and a real issuer that only the config server can
 // reach. Covers key rotation and an issuer outage.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("end users");
 const PORT = 7010;
 const ISSUER = `http://127.0.0.1:${PORT}`;

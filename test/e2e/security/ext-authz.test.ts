@@ -1,13 +1,12 @@
 // Tests CUSTOM policies with the ext_authz server from Istio's own tests (.ci/authority). It allows
 // requests with `x-ext-authz: allow`. Over gRPC it also allows the service account that it was
 // started with.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { PEERS, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
-setDefaultTimeout(60_000);
 const isFull = process.env["IRONMESH_TIER"] === "full"; // the ext_authz server is built with Go
 const can = isFull && (await canRun("external authorizers"));
 

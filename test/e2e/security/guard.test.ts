@@ -1,13 +1,12 @@
 // Tests the guard rules with real agents. A host whose firewall was flushed still rejects plaintext
 // to its declared ports, whether or not its agent runs.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("the guard");
 let mesh: Mesh;
 let outside: Remote;

@@ -1,14 +1,13 @@
 // Tests workload identity and opaque TCP: identity by process, plaintext from a host without an
 // agent, direct connections to listeners, and server-first protocols. Also tests `meshctl explain`
 // and HBONE.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { counted } from "../support/counted.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("identity and opaque TCP");
 let mesh: Mesh;
 let client: Remote;

@@ -1,11 +1,10 @@
 // Tests that an unprivileged local user cannot disable the agent by binding its ports.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Kit } from "../../support/hosts/remote-kit.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("neighbours");
 let mesh: Mesh;
 

@@ -1,7 +1,7 @@
 // Tests policies that a newer server stored, with fields that this version does not know. They fail
 // closed: requests that they might cover are denied, other requests pass, and `meshctl status`
 // reports them.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chownSync, readdirSync } from "node:fs";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { SqliteStore } from "../../../registry/store/sqlite.ts";
@@ -9,7 +9,6 @@ import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("policies of a newer server");
 let mesh: Mesh;
 

@@ -1,14 +1,13 @@
 // Tests CUSTOM policies with Open Policy Agent as the ext_authz provider, using typical rules
 // (open-policy-agent.rego).
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { PEERS, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
-setDefaultTimeout(60_000);
 const isFull = process.env["IRONMESH_TIER"] === "full"; // OPA is built with Go
 const can = isFull && (await canRun("Open Policy Agent"));
 

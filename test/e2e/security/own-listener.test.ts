@@ -1,11 +1,10 @@
 // Tests a Sidecar with captureMode NONE, with real agents. Only the selected workload's programs
 // reach the service at a local port.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("services at a port of the host");
 let mesh: Mesh;
 

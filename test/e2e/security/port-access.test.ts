@@ -1,6 +1,6 @@
 // Tests access to declared ports for every kind of client, kind of port and agent state, as the
 // first table of docs/security.md promises. Undeclared ports always serve every client.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import {
@@ -12,7 +12,6 @@ import {
   PortAccessLab,
 } from "../support/port-access.ts";
 
-setDefaultTimeout(120_000);
 const can = await canRun("the wall");
 
 type Outcome = "served" | "refused";

@@ -1,12 +1,11 @@
 // Tests that connect() to a server that is down fails at the same time and with the same error as
 // without a mesh (ADR 50).
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("failed connects");
 const PORT = 7200;
 const OF_ROOT = 7210;

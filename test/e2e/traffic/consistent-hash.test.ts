@@ -1,13 +1,12 @@
 // Tests consistent hashing of UDP with real agents. Two workloads on host b are statsd instances
 // behind one name. With a consistentHash DestinationRule, all datagrams of one host reach the same
 // instance.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { Mesh } from "../support/mesh.ts";
 import { DATAGRAMS, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("consistent hashing"));
 const FLOWS = 12;

@@ -1,11 +1,10 @@
 // Tests UDP through real agents between hosts whose services have IPv6 addresses. Datagrams travel
 // encrypted in IPv6 packets.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { DatagramMesh } from "../support/datagram-mesh.ts";
 import { DATAGRAMS } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 // Slow. The fast tier covers datagrams in http.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("datagrams over IPv6"));

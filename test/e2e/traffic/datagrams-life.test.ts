@@ -1,11 +1,10 @@
 // Tests UDP flows through two real agents across a crash of either agent, an in-place upgrade, and
 // the deletion of the Workload.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { DatagramMesh } from "../support/datagram-mesh.ts";
 
-setDefaultTimeout(60_000);
 // Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("datagrams"));

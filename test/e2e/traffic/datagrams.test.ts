@@ -1,11 +1,10 @@
 // Tests UDP through two real agents: third-party programs, encryption, authorization, and
 // undeclared traffic, which stays untouched.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { DatagramMesh, type FlowLine } from "../support/datagram-mesh.ts";
 import { DATAGRAMS, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 // Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("datagrams"));

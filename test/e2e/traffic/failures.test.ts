@@ -1,6 +1,6 @@
 // Tests upstream failures and limits. Each failure has its status and its response flag in the
 // access log. Limits apply across all four threads of an agent.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { fullTierTest } from "../../support/base/full-tier.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
@@ -8,7 +8,6 @@ import { counted } from "../support/counted.ts";
 import { Mesh } from "../support/mesh.ts";
 import { OUTSIDE, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const CONNECTIONS_MAX = 60;
 const can = await canRun("failures and limits");
 let mesh: Mesh;

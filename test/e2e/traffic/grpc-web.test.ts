@@ -1,14 +1,12 @@
 // Tests gRPC-Web from a real client (@protobuf-ts/grpcweb-transport) to a gRPC-only server
 // (@grpc/grpc-js), through two data planes on real sockets.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
 import { GrpcWebFetchTransport } from "@protobuf-ts/grpcweb-transport";
 import { MessageType, ScalarType } from "@protobuf-ts/runtime";
 import { type MethodInfo, RpcError, ServiceType } from "@protobuf-ts/runtime-rpc";
-
-setDefaultTimeout(60_000);
 
 const PAIR = fileURLToPath(new URL("../../support/mesh/proxy-pair.ts", import.meta.url));
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));

@@ -1,12 +1,11 @@
 // Tests gRPC with a real client and server (@grpc/grpc-js on Node), through two data planes on real
 // sockets.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
-setDefaultTimeout(isFull ? 300_000 : 60_000);
 
 const PAIR = fileURLToPath(new URL("../../support/mesh/proxy-pair.ts", import.meta.url));
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));

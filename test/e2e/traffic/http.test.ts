@@ -1,14 +1,13 @@
 // Tests HTTP/1.1 through two real agents, their redirects and mTLS, with the client and app
 // behaviour that RFC 9112 allows. Also has the fast tier's UDP tests. test/deno/mesh.test.ts
 // selects tests here by the first words of their names.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { counted } from "../support/counted.ts";
 import { Mesh } from "../support/mesh.ts";
 import { DATAGRAMS, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("HTTP end to end");
 
 let mesh: Mesh;

@@ -1,13 +1,11 @@
 // Tests HTTP/2 with third-party peers, through two data planes on real sockets: curl, and Node's
 // client and server (nghttp2).
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
 import { isSkipped, needsProgram } from "../../support/base/skip.ts";
-
-setDefaultTimeout(60_000);
 
 const PAIR = fileURLToPath(new URL("../../support/mesh/proxy-pair.ts", import.meta.url));
 const children: ChildProcess[] = [];

@@ -1,13 +1,12 @@
 // Tests services whose endpoints are host names. A real agent resolves them at its host's resolver,
 // while curl gets a virtual IP from that agent.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { testServerPem } from "../../support/security/test-pki.ts";
 import { Mesh } from "../support/mesh.ts";
 import { SECURE, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("looking up host names of endpoints"));
 

@@ -1,6 +1,6 @@
 // Tests third-party HTTP programs through two real agents: @grpc/grpc-js with streams of 100 MB,
 // `ws`, curl, h2load, and Chromium's WebSocket.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, chownSync, mkdirSync, writeFileSync } from "node:fs";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { PeerPrograms } from "../../support/hosts/peer-programs.ts";
@@ -12,7 +12,6 @@ import { peerWorkload } from "../support/peer-servers.ts";
 import { PEERS, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
-setDefaultTimeout(180_000);
 // Full tier only: takes a minute, and needs Chromium and 100 MB of other programs.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("peers of HTTP"));

@@ -1,14 +1,13 @@
 // Tests Debian's PostgreSQL, Redis, MariaDB and OpenSSH through two real agents. Each is reached on
 // a port with a declared protocol, on a port with protocol detection, and as a server unknown to
 // the mesh (mode `all`).
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { PeerMesh, UNREGISTERED_HOST } from "../support/peer-servers.ts";
 import { PEERS, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
-setDefaultTimeout(180_000);
 // Full tier only: needs 100 MB of programs and takes a minute.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("peers"));

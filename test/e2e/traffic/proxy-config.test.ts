@@ -1,10 +1,9 @@
 // Tests that a ProxyConfig's `concurrency` limits an agent's data threads.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { availableParallelism } from "node:os";
 import { canRun } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("threads by ProxyConfig");
 let mesh: Mesh;
 

@@ -1,14 +1,13 @@
 // Tests a Rollout with real agents, a real config server and mesh-unaware apps. A bad version is
 // rolled back before it affects 100 of 10,000 requests, and a good version ends up with all
 // traffic.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { RolloutView } from "../../../agent/api/ironmesh/rollout-status.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Behaviour, VersionCounts } from "../programs/two-versions.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID, VERSIONS } from "../support/ports.ts";
 
-setDefaultTimeout(180_000);
 const REQUESTS_MAX = 10_000;
 const AFFECTED_MAX = 100;
 const AT_ONCE = 32;

@@ -1,14 +1,13 @@
 // Tests fair sharing of the connection limit. A client of any kind that opens more silent
 // connections than the agent allows cannot lock out other clients. Their existing connections
 // survive, even idle ones.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { MESH_ALPN_OPAQUE, MESH_ALPN_STREAMS } from "../../../agent/api/session/mesh-wire.ts";
 import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
-setDefaultTimeout(120_000);
 const LIMIT = 300;
 const SILENT = 400;
 const REQUESTS = 30;

@@ -1,6 +1,6 @@
 // Tests TLS passthrough with routing by SNI: curl connects to Node's HTTPS server through two real
 // agents, which never decrypt the traffic.
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { testServerPem } from "../../support/security/test-pki.ts";
@@ -8,7 +8,6 @@ import { counted } from "../support/counted.ts";
 import { Mesh } from "../support/mesh.ts";
 import { SECURE, UID } from "../support/ports.ts";
 
-setDefaultTimeout(60_000);
 const can = await canRun("TLS by server name");
 const isFull = process.env["IRONMESH_TIER"] === "full";
 

@@ -154,13 +154,9 @@ describe("a line joins its own cards, and passes behind no other card or label",
     ["as groups", {}, STAGES],
     ["with one group open", { open: "t2" }, STAGES.slice(0, 2)],
     ["without groups", { group: "none" }, [STAGE]],
-  ])(
-    "among 300 services %s",
-    (_, scope, stages) => {
-      expect(faultsOn(scoped(graphOf(COMPANY), scope).drawn, stages)).toEqual([]);
-    },
-    30_000,
-  );
+  ])("among 300 services %s", (_, scope, stages) => {
+    expect(faultsOn(scoped(graphOf(COMPANY), scope).drawn, stages)).toEqual([]);
+  });
 
   test("in any small graph", () => {
     const name = fc.constantFrom(..."abcdefgh");
@@ -172,7 +168,7 @@ describe("a line joins its own cards, and passes behind no other card or label",
       }),
       { numRuns: 30 },
     );
-  }, 30_000);
+  });
 });
 
 describe("the layout", () => {
@@ -244,7 +240,7 @@ describe("the layout", () => {
     const layout = layoutOf(graph(ids, edges), STAGE);
     expect(layout.nodes.size).toBe(100);
     expect(faultsOf(layout, edges)).toEqual([]);
-  }, 30_000);
+  });
 
   test("changes only when services or edges come or go", () => {
     const before = graph(["a", "b"], [edge("a", "b")]);
