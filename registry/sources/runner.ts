@@ -40,6 +40,11 @@ const ATTEMPTS_MAX = 32;
 const NOTES_MAX = 20;
 const TEXT_MAX = 400;
 
+interface Refusal {
+  readonly code: string;
+  readonly problems: readonly Problem[];
+}
+
 export interface SourceRunnerDeps extends SourceDeps {
   state(): Promise<MeshState>;
   /**
@@ -49,7 +54,7 @@ export interface SourceRunnerDeps extends SourceDeps {
   discover(
     source: string,
     compute: (state: MeshState) => DiscoveredChange | undefined,
-  ): Promise<Result<unknown, { readonly code: string; readonly problems: readonly Problem[] }>>;
+  ): Promise<Result<unknown, Refusal>>;
 }
 
 type Health = Pick<SourceStatus, "state" | "problem" | "hint"> & { readonly sinceMs: number };
@@ -174,21 +179,24 @@ export class SourceRunner {
     let batchMax = Number.POSITIVE_INFINITY;
     for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
       const { refusal, batch, left, isDeferred } = await this.#commit(batchMax);
-      if (refusal === undefined) {
-        if (isDeferred) return "deferred";
-        if (left === 0) return "stored";
-        batchMax = Math.max(1, 2 * batch.length);
-        continue;
-      }
-      const reason = refusal.problems.find((one) => one.severity === "error")?.reason;
-      if (batch.length === 0 || refusal.code !== "invalid_resource")
-        throw new Error(`the mesh rejected its changes: ${reason ?? refusal.code}`);
-      // The first retry has no service, because the cause may be a task or a removal.
-      if (attempt === 0) batchMax = 0;
-      else if (batch.length > 1) batchMax = batch.length >> 1;
-      else this.#reject(batch[0] as DiscoveredService, reason);
+      if (isDeferred) return "deferred";
+      if (refusal !== undefined) batchMax = this.#afterRefusal(refusal, batch, attempt === 0);
+      else if (left === 0) return "stored";
+      else batchMax = Math.max(1, 2 * batch.length);
     }
     return "deferred";
+  }
+
+  /** Returns the size of the next batch. */
+  #afterRefusal(refusal: Refusal, batch: readonly DiscoveredService[], isFirst: boolean): number {
+    const reason = refusal.problems.find((one) => one.severity === "error")?.reason;
+    const [service] = batch;
+    if (service === undefined || refusal.code !== "invalid_resource")
+      throw new Error(`the mesh rejected its changes: ${reason ?? refusal.code}`);
+    // The first retry has no service, because the cause may be a task or a removal.
+    if (isFirst) return 0;
+    if (batch.length === 1) this.#reject(service, reason);
+    return Math.max(1, batch.length >> 1);
   }
 
   /** Commits the pending change, with at most `batchMax` of its new or changed services. */
