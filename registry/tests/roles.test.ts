@@ -283,6 +283,8 @@ test("a writer cannot take more than half of an agent's shared counters", async 
       })),
     }),
   ];
+  // One request with all of them would exceed the work limit first.
+  await mesh.apply(documentsOf(400));
   const refused = await as(writer, "POST", "/v1/apply", { documents: documentsOf(420) });
   expect(refused.status).toBe(400);
   expect(JSON.stringify(refused.body)).toContain("half of an agent's shared counters");
