@@ -8,6 +8,7 @@ import { topic } from "../../http/peers.ts";
 import { SqliteStore } from "../../store/sqlite.ts";
 import {
   capabilitiesShareOf,
+  liveQuery,
   MeshSessions,
   SESSIONS_FRESH_MS,
   statusesQuery,
@@ -35,8 +36,14 @@ async function twoServers() {
     members: () => [],
     flappingAddress: () => undefined,
   });
+  const atB = new MeshSessions({
+    ...factsOf(b),
+    others: link.othersOf("b"),
+    seenByOthers: async () => new Set(),
+  });
   link.serve("b", {
     statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, factsOf(b))),
+    session: topic(liveQuery, ({ host }) => atB.liveHere(host)),
     capabilities: async () => capabilitiesShareOf(b.hub),
   });
   const listed = new Set<string>();
@@ -123,4 +130,17 @@ test("the version check covers the agents of another server, or warns that it co
   expect(await check()).toEqual([expect.stringMatching(/^error: the agents of vm2 do not/)]);
   link.handlers.delete("b");
   expect(await check()).toEqual([expect.stringMatching(/^warning: .*b:15010 is missing/)]);
+});
+
+test("another server reports a host's session only if it responds to a ping", async () => {
+  const { link, b, sessions } = await twoServers();
+  const live = () => {
+    link.clock.pass(1);
+    return sessions.liveElsewhere("vm2");
+  };
+  expect(await live()).toEqual({ sessions: [], isComplete: true });
+  Object.assign(b.hub.sessionOf("vm2") ?? {}, { isAlive: async () => true });
+  expect(await live()).toMatchObject({ sessions: [{ ownAddresses: [] }], isComplete: true });
+  link.handlers.delete("b");
+  expect(await live()).toEqual({ sessions: [], isComplete: false });
 });
