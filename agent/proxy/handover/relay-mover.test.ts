@@ -165,6 +165,30 @@ describe("policy", () => {
     },
   );
 
+  test.each([
+    ["before", "external_websocket"],
+    ["after", "external_websocket"],
+    ["before", "stranger"],
+    ["after", "stranger"],
+  ] as const)(
+    "that blocks an external host %s the move ends a connection of kind %s",
+    (when, kind) => {
+      const mesh = meshFor("websocket");
+      const [external, internal] = [mesh.connect(kind), mesh.connect("websocket")];
+      const blocking = { ...mesh.caller.snapshot, outboundPolicy: "registry_only" } as const;
+      if (when === "before") mesh.caller.snapshot = blocking;
+      mesh.caller.upgrade();
+      mesh.pass(KEPT_AFTER_MS);
+      if (when === "after") {
+        expectAlive(mesh, external);
+        mesh.caller.swap(blocking);
+        mesh.pass(50);
+      }
+      expect(closedOf(external)).toEqual([RESET, RESET]);
+      expectAlive(mesh, internal);
+    },
+  );
+
   test("that gives the port to another identity resets the connection", () => {
     const mesh = meshFor("outsider");
     const pair = mesh.connect("outsider");

@@ -20,6 +20,7 @@ import { isAllowedAt } from "../gateway/tcp.ts";
 import { viewOf } from "../http/request/head-view.ts";
 import type { TunnelFacts } from "../http/tunnel.ts";
 import { type InboundTcpFacts, recordLostInboundTcp, restoreInboundTcp } from "../inbound/tcp.ts";
+import { isTunnelAllowed, type OutboundTunnelFacts } from "../outbound/outbound.ts";
 import {
   type OutboundTcpFacts,
   recordLostOutboundTcp,
@@ -28,7 +29,7 @@ import {
 
 /** Exactly one field is set. See RequestHandler.tunnelFacts(). */
 interface TunnelRole {
-  readonly client?: OutboundTcpFacts["client"];
+  readonly outbound?: OutboundTunnelFacts;
   readonly inbound?: InboundFacts;
   readonly gateway?: GatewayFacts;
 }
@@ -92,17 +93,18 @@ function shareOf(
   facts: Facts,
   down: Stream,
 ): Share {
-  const { client, gateway }: TunnelRole =
-    facts.is === "tunnel" ? facts.role : facts.is === "outbound" ? clientIn(facts) : {};
-  if (client !== undefined && gateway === undefined)
-    return callerOfProgram(shares, view.clientOf(client));
+  const client = localClientOf(facts);
+  if (client !== undefined) return callerOfProgram(shares, view.clientOf(client));
   return down.mesh === undefined
     ? externalCaller(shares, down)
     : callerOfPeer(shares, down.mesh, down);
 }
 
-const clientIn = ({ client, gateway }: OutboundTcpFacts): TunnelRole =>
-  gateway === undefined ? { client } : { gateway };
+/** Undefined for an inbound connection, and at a gateway. */
+function localClientOf(facts: Facts): OutboundTcpFacts["client"] | undefined {
+  if (facts.is === "tunnel") return facts.role.outbound?.client;
+  return facts.is === "outbound" && facts.gateway === undefined ? facts.client : undefined;
+}
 
 function restoreBy(
   proxy: ProxyContext,
@@ -124,12 +126,8 @@ function restoreBy(
       const listener = proxy.view && restoreGatewayListener(proxy.view, gateway);
       return isAllowedAt(proxy, listener, clientAt(gateway, down), false);
     });
-  if (isAllowed?.() === false) {
-    recordLostRelay(proxy, restored.moved);
-    return "denied";
-  }
   const client = view.clientOf(facts.client);
-  return restoreOutboundTcp(proxy, client, facts, restored, isAllowed) ? undefined : "overflow";
+  return restoreOutboundTcp(proxy, client, facts, restored, isAllowed);
 }
 
 const clientAt = ({ clientInfo }: GatewayFacts, { peerAddress }: Stream): Caller => ({
@@ -143,7 +141,7 @@ function restoreTunnel(
   restored: RestoredRelay,
 ): RestoreFailure | undefined {
   const { down } = restored;
-  const { inbound, gateway } = facts.role;
+  const { inbound, outbound, gateway } = facts.role;
   const request = viewOf(facts.request);
   const admits = (port: Inbound | undefined, caller: Caller): boolean =>
     port !== undefined && new FilterManager(proxy, port, caller).reauthorize(request);
@@ -151,7 +149,10 @@ function restoreTunnel(
     const { view } = proxy;
     if (inbound !== undefined)
       return admits(view && restoreInbound(view, inbound), callerOf(inbound.arrival, down));
-    if (gateway === undefined) return true; // the destination's agent decides
+    if (gateway === undefined)
+      return (
+        view !== undefined && outbound !== undefined && isTunnelAllowed(view, outbound, request)
+      );
     const listener = view && restoreGatewayListener(view, gateway);
     return admits(listener && inboundOf(listener), clientAt(gateway, down));
   };

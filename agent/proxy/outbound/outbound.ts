@@ -97,6 +97,23 @@ function serveOutboundHttp(
   new HttpConnection(stream, handler, proxy.context);
 }
 
+export interface OutboundTunnelFacts {
+  readonly client: Pick<ClientView, "outboundPort" | "identity">;
+  readonly original: OriginalDestination;
+  /** True if the mesh did not know the destination when the connection was accepted. */
+  readonly wasUnknown: boolean;
+}
+
+/** The destination's agent does the authorization. Only the outbound policy applies here. */
+export function isTunnelAllowed(
+  view: MeshView,
+  { client, original, wasUnknown }: OutboundTunnelFacts,
+  { authority }: RequestView,
+): boolean {
+  const named = view.tables.serviceByHost(authority, original.port);
+  return !isNowBlocked(view.clientOf(client), original, named, wasUnknown);
+}
+
 const NO_IDENTITY = new Uint8Array(0);
 
 class OutboundHandler implements RequestHandler {
@@ -165,16 +182,15 @@ class OutboundHandler implements RequestHandler {
     return this.#takesGrpcWeb;
   }
 
-  /** The destination's agent does the authorization. Only the outbound policy applies here. */
-  reauthorize({ authority }: RequestView): boolean {
+  reauthorize(request: RequestView): boolean {
     this.refresh();
-    const named = this.#client.mesh.tables.serviceByHost(authority, this.#original.port);
-    return !isNowBlocked(this.#client, this.#original, named, this.#wasUnknown);
+    return isTunnelAllowed(this.#client.mesh, this.tunnelFacts().outbound, request);
   }
 
-  tunnelFacts(): { readonly client: Pick<ClientView, "outboundPort" | "identity"> } {
+  tunnelFacts(): { readonly outbound: OutboundTunnelFacts } {
     const { outboundPort, identity } = this.#client;
-    return { client: { outboundPort, identity } };
+    const client = { outboundPort, identity };
+    return { outbound: { client, original: this.#original, wasUnknown: this.#wasUnknown } };
   }
 
   refresh(): void {

@@ -71,8 +71,8 @@ export interface OutboundTcpFacts {
 }
 
 /**
- * Restores a moved connection. It keeps its endpoint, even if routes have changed. Returns false if
- * its cluster is at its limit.
+ * Restores a moved connection. It keeps its endpoint, even if routes have changed. Returns why it
+ * cannot continue, or undefined.
  */
 export function restoreOutboundTcp(
   proxy: ProxyContext,
@@ -80,12 +80,17 @@ export function restoreOutboundTcp(
   facts: OutboundTcpFacts,
   restored: RestoredRelay,
   reauthorize: ConnectionHints["reauthorize"],
-): boolean {
+): "denied" | "overflow" | undefined {
   const tcpPlan = restorePlan(proxy, client, facts);
-  if (!tcpPlan.cluster.claimRestored()) return false;
   const hints = { reauthorize, gateway: facts.gateway };
-  new OutboundTcp(proxy, client, tcpPlan, restored.down, facts.original, hints).restore(restored);
-  return true;
+  const connection = new OutboundTcp(proxy, client, tcpPlan, restored.down, facts.original, hints);
+  if (!connection.reauthorize()) {
+    connection.recordLost(restored.moved);
+    return "denied";
+  }
+  if (!tcpPlan.cluster.claimRestored()) return "overflow";
+  connection.restore(restored);
+  return undefined;
 }
 
 export function recordLostOutboundTcp(

@@ -15,9 +15,17 @@ import {
 } from "./mesh-fixture.ts";
 import { MovingHost } from "./moving-host.ts";
 
-/** `mesh`: between two agents. `outsider`: from a client without an agent. `stranger`: to a server without one. `websocket`: a tunnel between
- *  two agents. */
-export type Kind = "mesh" | "outsider" | "stranger" | "websocket";
+/**
+ * `mesh`: between two agents. `outsider`: from a client without an agent. `stranger`: to a server
+ * without one. `websocket`: a tunnel between two agents. `external_websocket`: a tunnel to a server
+ * that the mesh does not know.
+ */
+export type Kind = "mesh" | "outsider" | "stranger" | "websocket" | "external_websocket";
+
+const EXTERNAL: Partial<Record<Kind, { address: string; port: number }>> = {
+  stranger: { address: "192.0.2.9", port: 5432 },
+  external_websocket: { address: "192.0.2.9", port: 80 },
+};
 
 export interface Pair {
   readonly client: TextEnd;
@@ -58,6 +66,7 @@ export class MovingMesh {
     for (const [address, port] of [
       ["10.0.0.2", 8080],
       ["192.0.2.9", 5432],
+      ["192.0.2.9", 80],
     ] as const)
       this.fabric
         .host(address)
@@ -80,11 +89,10 @@ export class MovingMesh {
     const client =
       kind === "outsider"
         ? this.called.connect({ address: "10.0.0.2", port: 8080 }, "198.51.100.7")
-        : this.caller.connect(
-            kind === "stranger" ? { address: "192.0.2.9", port: 5432 } : { address: VIP, port: 80 },
-          );
+        : this.caller.connect(EXTERNAL[kind] ?? { address: VIP, port: 80 });
     const isTunnel = this.#protocol === "http" && kind !== "stranger";
-    if (isTunnel) client.send(UPGRADE);
+    if (isTunnel)
+      client.send(kind in EXTERNAL ? UPGRADE.replace("server", "example.com") : UPGRADE);
     early?.(client);
     this.clock.until(() => this.#accepted.length > 0);
     const app = this.#accepted.pop() as TextEnd;
