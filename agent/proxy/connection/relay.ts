@@ -139,6 +139,10 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     return this.#down.sentBytes;
   }
 
+  get hasUpstreamEnded(): boolean {
+    return this.#up.hasEnded;
+  }
+
   dial(target: DialTarget, connectTimeoutMs: number): void {
     this.#dialled = target;
     this.#connectTimeoutMs = connectTimeoutMs;
@@ -311,7 +315,10 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     } else if (reason.code === UNPROCESSED && side.sendBuffer.isRetaining) {
       side.disconnect();
       this.#connectFailed(reason.code);
-    } else this.cut();
+    } else {
+      if (reason.code === UNPROCESSED) this.flags = "UF";
+      this.cut();
+    }
   }
 
   #connectFailed(code: string): void {

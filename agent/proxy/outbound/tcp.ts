@@ -1,5 +1,8 @@
 // Opaque TCP connections of local processes: picks a TCP route and an endpoint, dials with retries,
 // and relays the bytes.
+//
+// Outlier detection counts whether the app was reached. Behind another agent, only the app's first
+// byte or its FIN proves that (ADR 99).
 import { recordedCall } from "../../base/format/logged-call.ts";
 import {
   type DialTarget,
@@ -12,6 +15,7 @@ import { ConnectionFamily, UNKNOWN_PARTY } from "../../observe/metrics/request-m
 import { pickDestination, routeTcp, routeTls } from "../../policy/lookup/match-route.ts";
 import type { Destination, TcpRoute } from "../../policy/routing.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
+import { vouchFor } from "../../resilience/host-health.ts";
 import { FAILOVERS_MAX } from "../../resilience/retry.ts";
 import {
   type ConnectionTimeouts,
@@ -254,6 +258,8 @@ class OutboundTcp implements RelayHooks {
   /** The endpoints among `#tried` whose agents could not reach their apps. */
   #failovers = 0;
   #target: Target | undefined;
+  /** True while the endpoint's agent is connected, and may still report an unreachable app. */
+  #awaitsApp = false;
   #family: ConnectionFamily | undefined;
   #relay: Relay | undefined;
   readonly onFirstByte: OnFirstByte | undefined;
@@ -361,10 +367,17 @@ class OutboundTcp implements RelayHooks {
     return this.#tcpPlan.cluster.view.limits;
   }
   connected(): void {
-    this.#report("success");
-    this.#family?.addBytes(this.#relay?.receivedBytes ?? 0, 0);
+    const target = this.#target;
+    if (target === undefined) return;
+    this.#awaitsApp = target.dialOpaque.is === "mesh";
+    if (this.#awaitsApp) vouchFor(this.#proxy.deps.slots, target.endpoint);
+    else this.#report("success");
+    this.#family = this.#familyOf(target);
+    this.#family.opened();
+    this.#family.addBytes(this.#relay?.receivedBytes ?? 0, 0);
   }
   onBytes(received: number, sent: number): void {
+    if (this.#awaitsApp && sent > 0) this.#report("success");
     this.#family?.addBytes(received, sent);
   }
   connectFailed(code: string): DialTarget | undefined {
@@ -440,11 +453,8 @@ class OutboundTcp implements RelayHooks {
   }
 
   #report(verdict: "success" | "no_answer"): void {
-    if (this.#target === undefined) return;
-    this.#tcpPlan.cluster.report(this.#target, verdict);
-    if (verdict !== "success") return;
-    this.#family = this.#familyOf(this.#target);
-    this.#family.opened();
+    this.#awaitsApp = false;
+    if (this.#target !== undefined) this.#tcpPlan.cluster.report(this.#target, verdict);
   }
 
   #familyOf(target: Target | undefined): ConnectionFamily {
@@ -470,6 +480,8 @@ class OutboundTcp implements RelayHooks {
 
   ended(relay: Relay): void {
     this.#stopWaiting?.();
+    if (this.#awaitsApp && relay.flags === "UF") this.#report("no_answer");
+    else if (this.#awaitsApp && relay.hasUpstreamEnded) this.#report("success");
     this.#tcpPlan.cluster.releaseConnection();
     if (!relay.hasMoved) this.#record(relay); // a moved relay is counted and logged by the process where it ends
   }

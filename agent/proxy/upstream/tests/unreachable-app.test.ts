@@ -70,6 +70,15 @@ const collecting =
     };
   };
 
+const outlier = {
+  consecutive5xx: 2,
+  consecutiveGatewayErrors: 0,
+  intervalMs: 10_000,
+  baseEjectionMs: 30_000,
+  maxEjectionPercent: 50,
+  minHealthPercent: 0,
+};
+
 describe("HTTP", () => {
   test.each([0, 3, 65_500, 70_000, 600_000])(
     "a POST of %d bytes reaches the running app exactly once, without a retry policy",
@@ -141,14 +150,6 @@ describe("HTTP", () => {
   });
 
   test("outlier detection counts an unreachable app", () => {
-    const outlier = {
-      consecutive5xx: 2,
-      consecutiveGatewayErrors: 0,
-      intervalMs: 10_000,
-      baseEjectionMs: 30_000,
-      maxEjectionPercent: 50,
-      minHealthPercent: 0,
-    };
     const clusters = [cluster({ endpoints: [0, 1], outlier })];
     const { mesh, listen, refusals } = serviceOn({ client: { clusters } });
     listen(1, collecting([], 2));
@@ -237,6 +238,50 @@ describe("TCP", () => {
     settle(mesh);
     expect(client.closed).toMatchObject({ is: "failed" });
     expect(refusals()).toEqual([1, 1, 1, 1]);
+    expect(mesh.client.records()).toMatchObject([{ response_flags: "UF" }]);
+  });
+
+  describe("outlier detection", () => {
+    const client = { ...tcp.client, clusters: [cluster({ endpoints: [0, 1], outlier })] };
+
+    test("ejects an unreachable app", () => {
+      const { mesh, listen, refusals } = serviceOn({ ...tcp, client });
+      listen(1, () => {});
+      for (let i = 0; i < 10; i++) {
+        dial(mesh);
+        settle(mesh);
+      }
+      expect(refusals()).toEqual([2, 0]);
+    });
+
+    test.each([
+      ["sends a byte", (app: TextEnd) => app.send("hi")],
+      ["closes without a byte", (app: TextEnd) => app.end()],
+    ])("counts failures anew after the app %s", (_, act) => {
+      const { mesh, hosts, listen, refusals } = serviceOn({ ...tcp, client });
+      listen(1, () => {});
+      for (let round = 0; round < 6; round++) {
+        if (round % 2 === 0) hosts[0]?.network.unlisten(8080);
+        else listen(0, (stream) => act(new TextEnd().attach(stream)));
+        const seen = () => hosts[0]?.records().length ?? 0;
+        const [before, accepted] = [seen(), refusals()[0]];
+        for (let i = 0; i < 20 && seen() === before && refusals()[0] === accepted; i++) {
+          const end = dial(mesh);
+          settle(mesh);
+          if (end.text === "hi") end.stream?.reset();
+          else end.end();
+          settle(mesh);
+        }
+      }
+      expect(refusals()[0]).toBe(3);
+      expect(mesh.client.count("ironmesh_endpoint_ejections_total")).toBe(0);
+    });
+  });
+
+  test("the log reports the unreachable app of a service with one endpoint", () => {
+    const { mesh } = serviceOn({ ...tcp, hosts: 1 });
+    dial(mesh);
+    settle(mesh);
     expect(mesh.client.records()).toMatchObject([{ response_flags: "UF" }]);
   });
 
