@@ -2,12 +2,10 @@
 // only in a full handshake, and neither on resumption nor later.
 import type { Clock } from "../../base/clock.ts";
 import { PeerExpiry } from "../../base/net/peer-expiry.ts";
-import type { ChainCertificate, PeerCertificate, RawSocket } from "./tls-stream.ts";
+import { type PeerCertificate, peerChainOf, type RawSocket } from "./tls-stream.ts";
 
 /** Reading a chain takes 0.15 ms, so the result is cached by leaf. A full cache is cleared. */
 const CACHED_MAX = 1_024;
-/** BoringSSL's limit. */
-const CHAIN_LENGTH_MAX = 100;
 /** RFC 8446 4.6.1. */
 const TICKET_LIFETIME_MAX_MS = 7 * 86_400_000;
 
@@ -25,22 +23,12 @@ export class ChainExpiries {
     if (endMs <= nowMs) {
       // Peers also send expired cross-certificates, which verification did not use.
       const verifiedSinceMs = socket.isSessionReused() ? nowMs - TICKET_LIFETIME_MAX_MS : nowMs;
-      const ends = issuerEndsOf(socket.getPeerCertificate(false));
+      const [, ...issuers] = peerChainOf(socket);
+      const ends = issuers.map((one) => Date.parse(one.valid_to));
       endMs = Math.min(...ends.filter((one) => one > verifiedSinceMs));
       if (this.#issuersEndMs.size >= CACHED_MAX) this.#issuersEndMs.clear();
       this.#issuersEndMs.set(fingerprint256, endMs);
     }
     return new PeerExpiry(Math.min(endMs, Date.parse(validTo)), this.#clock);
   }
-}
-
-function issuerEndsOf(leaf: ChainCertificate | undefined): number[] {
-  const ends: number[] = [];
-  // A root is its own issuer.
-  for (let at = leaf; at?.issuerCertificate && ends.length < CHAIN_LENGTH_MAX; ) {
-    if (at.issuerCertificate === at) break;
-    at = at.issuerCertificate;
-    ends.push(Date.parse(at.valid_to));
-  }
-  return ends;
 }

@@ -18,9 +18,17 @@ export function readCredentialFile(path: string): string {
   return text;
 }
 
-/** Changes when the file's content does. `none` if the file is missing. */
+/**
+ * Changes when the file's content, owner or mode does. `none` if the file is missing, and
+ * `inaccessible` if its directory cannot be searched.
+ */
 export function versionOf(path: string | undefined): string {
   if (path !== undefined && unstored.has(path)) return unstored.get(path) ?? "none";
-  const found = path === undefined ? undefined : statSync(path, { throwIfNoEntry: false });
-  return found === undefined ? "none" : `${found.ino} ${found.size} ${found.mtimeMs}`;
+  try {
+    const found = path === undefined ? undefined : statSync(path, { throwIfNoEntry: false });
+    if (found === undefined) return "none";
+    return `${found.ino} ${found.size} ${found.mtimeMs} ${found.ctimeMs}`;
+  } catch {
+    return "inaccessible"; // reading it reports the reason
+  }
 }

@@ -23,6 +23,7 @@ import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
 import { HANDLERS, type PeerCertificate, type RawSocket, TlsStream } from "./tls-stream.ts";
+import { type Trust, TrustWatcher } from "./trust/trust-watcher.ts";
 import type { ConnectOptions, TlsRuntime } from "./types.ts";
 
 /** A server that is dialled by TLS. */
@@ -36,7 +37,8 @@ export class TlsOriginator {
   readonly #handshakeQueue: HandshakeQueue;
   readonly #sources: OwnSources;
   readonly #view: Buffer;
-  readonly #targets = new WeakMap<TlsStream, TlsOriginationTarget>();
+  readonly #targets = new WeakMap<TlsStream, TlsOriginationTarget & { readonly trust: Trust }>();
+  readonly #trustWatcher: TrustWatcher;
 
   constructor(loop: Loop, sources: OwnSources, log: Log, credentialDirs: readonly string[]) {
     this.#loop = loop;
@@ -44,6 +46,7 @@ export class TlsOriginator {
     this.#runtime = tlsRuntime(loop);
     this.#files = new TlsFiles(loop, log, credentialDirs);
     this.#handshakeQueue = handshakeQueueOf(loop);
+    this.#trustWatcher = new TrustWatcher(loop.wheel, log);
     this.#sources = sources;
     this.#view = Buffer.from(loop.arena.buffer);
   }
@@ -57,8 +60,8 @@ export class TlsOriginator {
       this.#loop.again({ onReady: () => stream.failDial("unusable_file") });
       return stream;
     }
-    this.#targets.set(stream, target);
-    const begin = (): boolean => this.#connect(stream, target, context);
+    this.#targets.set(stream, { ...target, trust: context.trust });
+    const begin = (): boolean => this.#connect(stream, target, context.secureContext);
     const caller = target.source ?? "";
     if (this.#handshakeQueue.request({ caller, handshakeSteps: 1, beginHandshake: begin })) begin();
     return stream;
@@ -151,6 +154,7 @@ export class TlsOriginator {
       }
       const verified = target.tls.skipsVerification ? undefined : socket.getPeerX509Certificate();
       stream.peerExpiry = verified && this.#expiries.of(socket, verified);
+      if (verified !== undefined) this.#trustWatcher.watch(stream, target.trust);
       stream.setOpen();
       stream.handler.onOpen(stream);
     },

@@ -18,6 +18,7 @@ import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
 import { acceptTls } from "./tls-runtime.ts";
 import { HANDLERS, type RawSocket, TlsStream } from "./tls-stream.ts";
+import { type Trust, TrustWatcher } from "./trust/trust-watcher.ts";
 
 /** The same limits as in MeshTls. */
 const HANDSHAKE_TIMEOUT_MS = 5_000;
@@ -42,17 +43,19 @@ export class GatewayTls {
   readonly #files: TlsFiles;
   readonly #view: Buffer;
   readonly #expiries: ChainExpiries;
+  readonly #trustWatcher: TrustWatcher;
   /** Handshakes in progress, by address. */
   readonly #unverified = new FairSet<TlsStream>(HANDSHAKES_MAX);
   readonly #waiting = new WeakMap<
     TlsStream,
-    { readonly settings: TlsSettings; readonly client: GatewayTlsClient }
+    { readonly settings: TlsSettings; readonly client: GatewayTlsClient; readonly trust: Trust }
   >();
 
   constructor(loop: Loop, log: Log, credentialDirs: readonly string[]) {
     this.#loop = loop;
     this.#expiries = new ChainExpiries(loop);
     this.#files = new TlsFiles(loop, log, credentialDirs);
+    this.#trustWatcher = new TrustWatcher(loop.wheel, log);
     this.#view = Buffer.from(loop.arena.buffer);
   }
 
@@ -67,7 +70,7 @@ export class GatewayTls {
     const stream = new TlsStream(this.#loop, this.#view, IGNORE, "external");
     stream.peerAddress = tcp.peerAddress;
     stream.peerPort = tcp.peerPort;
-    this.#waiting.set(stream, { settings, client });
+    this.#waiting.set(stream, { settings, client, trust: context.trust });
     const caller = networkOf(tcp.peerAddress);
     const admission = this.#unverified.admit(caller, () => true);
     if (typeof admission === "object") this.#refuse(admission.evict, "overloaded");
@@ -87,7 +90,7 @@ export class GatewayTls {
         data: stream,
         received: hello,
         tls: {
-          secureContext: context,
+          secureContext: context.secureContext,
           requestCert: settings.clients !== undefined,
           rejectUnauthorized: false,
           ALPNProtocols: wireAlpn(settings.alpn),
@@ -144,6 +147,8 @@ export class GatewayTls {
         return;
       }
       this.#waiting.delete(stream);
+      if (certificate !== undefined && !clients?.skipsVerification)
+        this.#trustWatcher.watch(stream, waiting.trust);
       // We send nothing at this point, so the kernel would delay its ACK by 40 ms. A client using
       // Nagle's algorithm waits for that ACK before sending its request.
       setOption(this.#loop, socket.fd, SOL_TCP, TCP_QUICKACK, 1);

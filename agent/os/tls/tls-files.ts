@@ -1,5 +1,6 @@
 // Builds and caches TLS contexts from certificate files on this host, for peers outside the mesh. A
-// replaced file takes effect for the next connection.
+// replaced file takes effect for the next connection. TrustWatcher applies CA and CRL files to the
+// open ones.
 import tls from "node:tls";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
@@ -9,6 +10,7 @@ import type { Loop } from "../loop/loop.ts";
 import { CertificateChoice } from "./certificate-choice.ts";
 import { readCredentialFile, versionOf } from "./credential-files.ts";
 import { contextFlaw } from "./tls-runtime.ts";
+import type { Trust } from "./trust/trust-watcher.ts";
 
 /** The CA bundle paths of common distributions. The first that exists is used. */
 const HOST_CA_BUNDLES = [
@@ -37,12 +39,18 @@ const PARTS = {
   authorities: ["ca.crt", "cacert"],
 } as const;
 
+export interface TlsContext {
+  /** The runtime's object. */
+  readonly secureContext: unknown;
+  readonly trust: Trust;
+}
+
 interface CachedContext {
   readonly checkedMs: number;
   /** The versions of the files that the context was built from. */
   readonly versions: string;
   /** Undefined if a file is unusable. */
-  readonly context: unknown;
+  readonly context: TlsContext | undefined;
 }
 
 export class TlsFiles {
@@ -65,7 +73,7 @@ export class TlsFiles {
    * The server context for a client with this SNI. Returns undefined if a file is unusable; the log
    * names it.
    */
-  serverContextOf(given: TlsSettings, serverName?: string): unknown {
+  serverContextOf(given: TlsSettings, serverName?: string): TlsContext | undefined {
     const nowMs = this.#loop.nowMs();
     const settings = {
       ...given,
@@ -117,7 +125,7 @@ export class TlsFiles {
    * The client context for servers outside the mesh. Returns undefined if a file is unusable; the
    * log names it.
    */
-  contextOf(files: Files): unknown {
+  contextOf(files: Files): TlsContext | undefined {
     const { caFile, caCredential, crlFile, credential, certificateFile, keyFile } = files;
     const key = [caFile, caCredential, crlFile, credential, certificateFile, keyFile].join("\0");
     const caCredentials = caCredential === undefined ? undefined : [caCredential].flat();
@@ -132,23 +140,36 @@ export class TlsFiles {
     }));
   }
 
-  #contextFor(key: string, partsOf: () => Parts): unknown {
+  #contextFor(key: string, partsOf: () => Parts): TlsContext | undefined {
     const known = this.#known.get(key);
     const nowMs = this.#loop.nowMs();
     if (known !== undefined && nowMs - known.checkedMs < KNOWN_FOR_MS) return known.context;
     const parts = partsOf();
     const versions = filesOf(parts).map(versionOf).join(" ");
-    const context = known?.versions === versions ? known.context : this.#make(parts, known);
+    const reload = (before: Trust): Trust => this.#reloadTrust(before, key, partsOf);
+    const context = known?.versions === versions ? known.context : this.#make(parts, known, reload);
     if (this.#known.size >= CONTEXTS_MAX) this.#known.clear();
     this.#known.set(key, { checkedMs: nowMs, versions, context });
     return context;
+  }
+
+  /** Without its CA file, a context trusts no peer. Other missing files do not affect the trust. */
+  #reloadTrust(before: Trust, key: string, partsOf: () => Parts): Trust {
+    const context = this.#contextFor(key, partsOf);
+    if (context !== undefined) return context.trust;
+    const hasCas = [partsOf().ca ?? []].flat().every((file) => versionOf(file) !== "none");
+    return hasCas ? before : { ...before, cas: "" };
   }
 
   /**
    * Files may be only partly replaced. As long as all of them exist, the last usable context stays
    * in use.
    */
-  #make(parts: Parts, before: CachedContext | undefined): unknown {
+  #make(
+    parts: Parts,
+    before: CachedContext | undefined,
+    reload: (before: Trust) => Trust,
+  ): TlsContext | undefined {
     const files = [...new Set(filesOf(parts))];
     const texts = new Map<string, string>();
     const textOf = (file: string): string => {
@@ -162,12 +183,19 @@ export class TlsFiles {
       typeof names === "string" ? textOf(names) : names?.map(textOf);
     try {
       const { cert, key, ca, crl, options } = parts;
-      const settings = { ...options, crl: read(crl), cert: read(cert), key: read(key) };
+      // The runtime reads only the first CRL of a text, and a chain needs one for each CA.
+      const crls = crl === undefined ? undefined : pemBlocksOf(textOf(crl));
+      const settings = { ...options, crl: crls, cert: read(cert), key: read(key) };
       const flaw = contextFlaw(settings);
       if (flaw !== undefined) throw new Error(flaw);
       const context = tls.createSecureContext({ ca: read(ca), ...settings });
       if (before !== undefined) this.#log.info("reloaded certificate files", { files });
-      return (context as unknown as { readonly context: unknown }).context;
+      const joined = (names: FileNames): string => [read(names) ?? []].flat().join("\n");
+      const trust: Trust = { cas: joined(ca), crls: joined(crl), current: () => reload(trust) };
+      return {
+        secureContext: (context as unknown as { readonly context: unknown }).context,
+        trust,
+      };
     } catch (error) {
       const isGone = files.some((file) => versionOf(file) === "none");
       const previous = isGone ? undefined : before?.context;
@@ -182,6 +210,9 @@ export class TlsFiles {
     }
   }
 }
+
+const pemBlocksOf = (text: string): string[] =>
+  text.slice(text.indexOf("-----BEGIN ")).split(/(?=-----BEGIN )/);
 
 type FileNames = string | readonly string[] | undefined;
 /** The files of a context, by purpose. */

@@ -33,7 +33,24 @@ export interface PeerCertificate {
 
 export interface ChainCertificate {
   readonly valid_to: string;
+  /** DER. */
+  readonly raw: Uint8Array;
   readonly issuerCertificate?: ChainCertificate;
+}
+
+/** BoringSSL's limit. */
+const CHAIN_LENGTH_MAX = 100;
+
+/** Leaf first. */
+export function peerChainOf(socket: RawSocket): ChainCertificate[] {
+  const chain: ChainCertificate[] = [];
+  let at = socket.getPeerCertificate(false);
+  // A root is its own issuer.
+  while (at?.raw !== undefined && at !== chain.at(-1) && chain.length <= CHAIN_LENGTH_MAX) {
+    chain.push(at);
+    at = at.issuerCertificate;
+  }
+  return chain;
 }
 
 /** The part of the runtime's socket API that we use. */
@@ -129,6 +146,9 @@ export class TlsStream implements Stream, Watched {
       cipher: socket.getCipher().name,
       certificate: certificate && certificateFacts(certificate),
     };
+  }
+  get peerChain(): readonly Uint8Array[] {
+    return this.#socket === undefined ? [] : peerChainOf(this.#socket).map(({ raw }) => raw);
   }
   /** The local address of the socket. */
   get localAddress(): string {
@@ -262,8 +282,12 @@ export class TlsStream implements Stream, Watched {
   }
   onPeerDead(): void {
     this.#watch = undefined;
+    this.fail("ETIMEDOUT");
+  }
+  /** Resets the connection, and reports `code` to the handler. */
+  fail(code: string): void {
     const socket = this.#socket;
-    this.closed({ code: "ETIMEDOUT" });
+    this.closed({ code });
     socket?.terminate();
   }
   pause(): void {

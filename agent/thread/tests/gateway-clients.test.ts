@@ -1,7 +1,8 @@
 // Tests client certificates at an Istio gateway on real sockets, including resumed TLS sessions.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { writeFileSync } from "node:fs";
+import { once } from "node:events";
+import { renameSync, writeFileSync } from "node:fs";
 import { createServer, type Server } from "node:http";
 import { connect } from "node:http2";
 import type { AddressInfo } from "node:net";
@@ -11,6 +12,7 @@ import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.t
 import {
   type TestLeaf,
   testCa,
+  testIntermediate,
   testLeaf,
   testRevocations,
 } from "../../../test/support/security/test-pki.ts";
@@ -21,6 +23,7 @@ const INNER = "inner.example.com";
 const NAMED = "named.example.com";
 const OPTIONAL = "optional.example.com";
 const LISTED = "listed.example.com";
+const CHANGING = "changing.example.com";
 const ADMIN = "admin.example.org";
 let edge: RealGateway;
 let app: Server;
@@ -35,8 +38,8 @@ const TLS_FIELDS: readonly (readonly [string, string])[] = [
   ...PARTS.map((part, i) => [`x-${i}`, `%DOWNSTREAM_PEER_${part}%`] as const),
 ];
 
-const server = (host: string, mode: string, more = ""): string =>
-  `{ port: { number: ${port}, name: ${host.split(".")[0]}, protocol: HTTPS }, hosts: [${host}], tls: { mode: ${mode}, credentialName: shop${more} } }`;
+const server = (host: string, mode: string, more = "", credential = "shop"): string =>
+  `{ port: { number: ${port}, name: ${host.split(".")[0]}, protocol: HTTPS }, hosts: [${host}], tls: { mode: ${mode}, credentialName: ${credential}${more} } }`;
 
 const resources = (): string => `${appAt("web", (app.address() as AddressInfo).port)}
 apiVersion: networking.istio.io/v1
@@ -50,6 +53,7 @@ spec:
     - ${server(NAMED, "MUTUAL", `, subjectAltNames: [${ADMIN}]`)}
     - ${server(OPTIONAL, "OPTIONAL_MUTUAL")}
     - ${server(LISTED, "MUTUAL", `, caCrl: ${edge.directory}/revoked.pem`)}
+    - ${server(CHANGING, "MUTUAL", isBun ? `, caCrl: ${edge.directory}/changing/crl.pem` : "", "changing")}
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -202,4 +206,46 @@ test("a route can copy TLS details into headers for an HTTP/2 client too", async
   const [session, issuer] = JSON.parse(text.replace("told: ", ""));
   expect(session).toStartWith("TLSv1.3 TLS_");
   expect(issuer).toBe(new X509Certificate(ann.certificates[0] ?? "").issuer);
+});
+
+test("open connections and sessions end if their client is revoked or their CA is removed", async () => {
+  await edge.addCredential("changing", CHANGING);
+  const replace = (name: string, texts: readonly string[]): void => {
+    writeFileSync(`${edge.directory}/new`, texts.join("\n"));
+    renameSync(`${edge.directory}/new`, `${edge.directory}/changing/${name}`);
+  };
+  const oldCa = await testCa("old root");
+  const issuer = await testIntermediate(oldCa, 3_600_000);
+  const issued = await testLeaf(issuer, ["spiffe://elsewhere/cid"]);
+  const cid = { ...issued, certificates: [...issued.certificates, issuer.pem] };
+  const otherCrls = [await testRevocations(oldCa, []), await testRevocations(issuer, [])];
+  replace("ca.crt", [edge.ca.pem, oldCa.pem]);
+  replace("crl.pem", [await testRevocations(edge.ca, []), ...otherCrls]);
+  const open = async ({ certificates, keyPem: key }: TestLeaf) => {
+    const to = { host: "127.0.0.1", port, servername: CHANGING, ca: edge.ca.pem };
+    const client = tls.connect({ ...to, cert: certificates.join("\n"), key });
+    const own: Buffer[] = [];
+    client.on("error", () => {}).on("session", (session) => own.push(session));
+    const closed = new Promise((resolve) => client.once("close", resolve));
+    const get = async (): Promise<void> => {
+      client.write(`GET / HTTP/1.1\r\nhost: ${CHANGING}\r\n\r\n`);
+      for (let text = ""; !text.includes("told: "); ) text += await once(client, "data");
+    };
+    await get();
+    const expectRejected = async (): Promise<void> => {
+      await closed;
+      for (const session of own)
+        expect(await seenByApp(CHANGING, undefined, { session })).toBe("refused");
+    };
+    return { get, expectRejected };
+  };
+  const [ofAnn, ofBob, ofCid] = [await open(ann), await open(bob), await open(cid)];
+  replace("crl.pem", [await testRevocations(edge.ca, bob.certificates), ...otherCrls]);
+  replace("ca.crt", [edge.ca.pem]);
+  if (isBun) await ofBob.expectRejected();
+  await ofCid.expectRejected();
+  await ofAnn.get();
+  renameSync(`${edge.directory}/changing/ca.crt`, `${edge.directory}/new`);
+  await ofAnn.expectRejected();
+  expect(edge.bugs).toEqual([]);
 });

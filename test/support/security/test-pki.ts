@@ -32,6 +32,19 @@ export async function testCa(name = "test root"): Promise<TestCa> {
   return { pem: certificate.toString("pem"), certificate, keys };
 }
 
+/** The same CA with a new certificate, as after an extension of its validity. */
+export async function reissuedCa({ certificate: old, keys }: TestCa): Promise<TestCa> {
+  const certificate = await x509.X509CertificateGenerator.createSelfSigned({
+    name: old.subject,
+    notBefore: old.notBefore,
+    notAfter: new Date(old.notAfter.getTime() + 86_400_000),
+    signingAlgorithm: ALGORITHM,
+    keys,
+    extensions: old.extensions,
+  });
+  return { pem: certificate.toString("pem"), certificate, keys };
+}
+
 /** An intermediate CA of `root`, valid until `expiresInMs` from now. */
 export async function testIntermediate(root: TestCa, expiresInMs: number): Promise<TestCa> {
   const { keys, certificate: own } = await testCa("test intermediate");

@@ -1,6 +1,6 @@
 // Tests TLS origination to external services on real sockets, for each `tls` setting of a
 // DestinationRule.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { connect, createServer as createPlainServer } from "node:net";
 import { tmpdir } from "node:os";
@@ -179,6 +179,33 @@ test("a revoked certificate is rejected if caCrl names the list", async () => {
     runRule(`{ mode: SIMPLE, ${CA}, caCrl: $/${name} }`);
     expect(await request()).toBe(expected);
   }
+});
+
+test("an open connection is reset when the CRL file revokes its server", async () => {
+  const { certificates } = await serveAs(["api.example"]);
+  const replaceCrl = async (revoked: readonly string[]): Promise<void> => {
+    writeFileSync(fileOf("new"), await testRevocations(ca, revoked));
+    renameSync(fileOf("new"), fileOf("changing.crl"));
+  };
+  await replaceCrl([]);
+  runRule(`{ mode: SIMPLE, ${CA}, caCrl: $/changing.crl }`);
+  const closed = new Promise((resolve) =>
+    server.once("secureConnection", (socket) => socket.once("close", resolve)),
+  );
+  expect(await request()).toBe(EXPECTED);
+  await replaceCrl(certificates);
+  await closed;
+  expect(await request()).toBe("503");
+});
+
+test("a pooled connection is not reused shortly before its server's certificate ends", async () => {
+  await serveAs(["api.example"]);
+  runRule(`{ mode: SIMPLE, ${CA} }`);
+  const before = accepted;
+  expect([await request(), await request(), accepted - before]).toEqual([EXPECTED, EXPECTED, 1]);
+  const now = spyOn(Date, "now").mockReturnValue(Date.now() + 3_550_000);
+  expect(await request().finally(() => now.mockRestore())).toBe(EXPECTED);
+  expect(accepted - before).toBe(2);
 });
 
 test("proxyProtocol sends its header before the TLS handshake", async () => {
