@@ -28,6 +28,13 @@ export type CloseReason =
    */
   | { readonly is: "connect_failed"; readonly code: string };
 
+/** The kernel's counts of written bytes, since the stream opened. */
+export interface BytesAtReset {
+  readonly acked: number;
+  /** Includes retransmissions. Undefined before Linux 4.19. */
+  readonly transmitted: number | undefined;
+}
+
 /** One connected byte stream. After `close()` or `reset()` no event follows; calls on a closed stream do nothing. */
 export interface Stream {
   /**
@@ -92,10 +99,10 @@ export interface Stream {
   ping?(): void;
   readonly awaitsPong?: boolean;
   /**
-   * After a reset: the bytes that the peer had acknowledged since the stream opened. Otherwise
-   * undefined. Valid in onEnd and onClose, and costs a system call. Dialled plain TCP only.
+   * Undefined unless the connection was reset. Valid in onEnd and onClose, and costs a system call.
+   * Dialled plain TCP only.
    */
-  readonly ackedBytesAtReset?: number | undefined;
+  readonly bytesAtReset?: BytesAtReset | undefined;
   readonly isOpen: boolean;
   /**
    * The underlying connection is draining and accepts no new streams. An idle stream should be

@@ -1,5 +1,6 @@
 // Ends and inspects connected sockets of which another process may hold a copy. close() then sends
 // nothing, so these functions end the connection explicitly.
+import type { BytesAtReset } from "../../base/net/net.ts";
 import type { SocketCounters } from "../../base/net/relay-state.ts";
 import { type Arena, openLibrary } from "../sys/ffi.ts";
 import { openLibc, SHUT_RDWR, SO_LINGER, SOL_SOCKET, SOL_TCP, TCP_INFO } from "../sys/libc.ts";
@@ -48,7 +49,10 @@ export function resetShared({ arena, at }: Scratch, fd: number): void {
 // struct tcp_info (linux/tcp.h), since Linux 4.1; ioctls of tcp(7).
 const BYTES_ACKED_AT = 120;
 const BYTES_RECEIVED_AT = 128;
-const INFO_BYTES = 136;
+const INFO_BYTES_MIN = 136;
+/** Since Linux 4.19. */
+const BYTES_SENT_AT = 200;
+const INFO_BYTES = 208;
 const VALUE_AT = 256;
 const ESTABLISHED = 1;
 const CLOSE = 7;
@@ -71,14 +75,16 @@ export function readCounters(scratch: Scratch, fd: number): SocketCounters | und
   return undefined;
 }
 
-/**
- * For a dialled socket whose connection has ended: the bytes that its peer acknowledged. Undefined
- * in any other state.
- */
-export function ackedBytesAtClose(scratch: Scratch, fd: number): number | undefined {
+/** For a dialled socket whose connection has ended. Undefined in any other state. */
+export function bytesAtClose(scratch: Scratch, fd: number): BytesAtReset | undefined {
+  const { arena, at } = scratch;
   if (readState(scratch, fd) !== CLOSE) return undefined;
-  const view = new DataView(scratch.arena.buffer, scratch.at);
-  return Number(view.getBigUint64(BYTES_ACKED_AT, true)) - 1; // the SYN counts as a byte
+  const view = new DataView(arena.buffer, at);
+  const hasSent = arena.words[(at + VALUE_AT) >> 2] === INFO_BYTES;
+  return {
+    acked: Number(view.getBigUint64(BYTES_ACKED_AT, true)) - 1, // the SYN counts as a byte
+    transmitted: hasSent ? Number(view.getBigUint64(BYTES_SENT_AT, true)) : undefined,
+  };
 }
 
 /** Returns the TCP state, and leaves the whole tcp_info in the scratch region. */
@@ -86,7 +92,8 @@ function readState({ arena, at }: Scratch, fd: number): number | undefined {
   const { words, base, bytes } = arena;
   words[(at + VALUE_AT) >> 2] = INFO_BYTES;
   const got = openLibc().getsockopt(fd, SOL_TCP, TCP_INFO, base + at, base + at + VALUE_AT);
-  return got === 0 && words[(at + VALUE_AT) >> 2] === INFO_BYTES ? bytes[at] : undefined;
+  const length = words[(at + VALUE_AT) >> 2] ?? 0;
+  return got === 0 && length >= INFO_BYTES_MIN ? bytes[at] : undefined;
 }
 
 /** `fins`: the peer's FIN counts as a received byte. */

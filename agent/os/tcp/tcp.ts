@@ -11,7 +11,7 @@
 // A peer that responds early and resets leaves its response in our receive queue. Errors are
 // therefore reported only after all received data has been read.
 
-import type { CloseReason, StreamHandler } from "../../base/net/net.ts";
+import type { BytesAtReset, CloseReason, StreamHandler } from "../../base/net/net.ts";
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import {
   type MovableStream,
@@ -22,7 +22,7 @@ import {
 import { BATCHED_BYTES_MAX, type Receiver, type Sender, SLOT_BYTES } from "../loop/io-batch.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, SCRATCH_BYTES, type Watcher } from "../loop/loop.ts";
 import {
-  ackedBytesAtClose,
+  bytesAtClose,
   endShared,
   readCounters,
   resetShared,
@@ -468,9 +468,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   }
 
   /** In onClose the descriptor is still open, because the loop closes it after the event. */
-  get ackedBytesAtReset(): number | undefined {
+  get bytesAtReset(): BytesAtReset | undefined {
     if (this.#writing === "queued") this.#loop.batch?.run();
-    return ackedBytesAtClose(this.#loop.scratch, this.fd);
+    return bytesAtClose(this.#loop.scratch, this.fd);
   }
 
   #abort(): void {

@@ -430,17 +430,19 @@ export class HttpUpstream extends ErrorBoundary {
       this.cluster.forget(this);
       this.close();
     } else if (this.#isInBody && this.#body.end()) exchange.responseDone(false);
-    else if (this.#wasClosedBeforeRequest) exchange.attempts.refused();
+    else if (this.#wasClosedBeforeRequest(true)) exchange.attempts.refused();
     else exchange.attempts.lost();
   }
 
   /**
-   * Call it only after the peer's FIN. True if the server closed this pooled connection before the
-   * request arrived: its FIN acknowledged no byte of the request, and its kernel reset the rest.
+   * True if TCP proves that the server closed before the request arrived (ADR 99). Either its reset
+   * came before any byte of the request was transmitted, or its FIN acknowledged none of them and
+   * its kernel then reset the connection.
    */
-  get #wasClosedBeforeRequest(): boolean {
-    if (this.requests < 2 || this.hasResponse) return false;
-    return this.stream.ackedBytesAtReset === this.earlierBytes;
+  #wasClosedBeforeRequest(hasFin: boolean): boolean {
+    if (this.hasResponse) return false;
+    const { acked, transmitted } = this.stream.bytesAtReset ?? {};
+    return transmitted === this.earlierBytes || (hasFin && acked === this.earlierBytes);
   }
 
   protected override closed(_stream: Stream, reason: CloseReason): void {
@@ -464,7 +466,7 @@ export class HttpUpstream extends ErrorBoundary {
   #isUnprocessed(reason: CloseReason): boolean {
     if (isUnprocessed(reason)) return !this.hasResponse;
     // Linux reports a reset as EPIPE if a FIN preceded it.
-    return reason.is === "failed" && reason.code === "EPIPE" && this.#wasClosedBeforeRequest;
+    return reason.is === "failed" && this.#wasClosedBeforeRequest(reason.code === "EPIPE");
   }
 
   #dialsElsewhere(reason: CloseReason): boolean {

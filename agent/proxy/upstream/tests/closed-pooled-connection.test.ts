@@ -1,4 +1,4 @@
-// Tests on real sockets which requests are resent when an app closes a pooled connection. Only the
+// Tests on real sockets which requests are resent when an app closes a connection. Only the
 // kernel shows whether the request had arrived (ADR 99).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
@@ -8,7 +8,7 @@ import { serverWith } from "../../../../test/support/mesh/mesh-fixture.ts";
 import { realPlane } from "../../../../test/support/mesh/real-proxy.ts";
 import type { Stream } from "../../../base/net/net.ts";
 import { Loop } from "../../../os/loop/loop.ts";
-import { connectTcp, listenTcp, localEnd } from "../../../os/loop/socket.ts";
+import { connectTcp, listenTcp, localEnd, setResetOnClose } from "../../../os/loop/socket.ts";
 import { TcpStream } from "../../../os/tcp/tcp.ts";
 import { TcpListener } from "../../../os/tcp/tcp-listener.ts";
 
@@ -21,8 +21,11 @@ describe.each([false, true])("with io_uring: %p", (usesUring) => {
   beforeAll(() => loop.start());
   afterAll(() => loop.stop());
 
-  /** An agent with a pooled connection to its app. The app calls `onSecond` instead of its second response. */
-  async function pooled(onSecond?: (stream: Stream) => void) {
+  /**
+   * An agent with a pooled connection to its app. The app calls `onSecond` instead of its second
+   * response, and `endFirst` instead of reading its first connection.
+   */
+  async function pooled(onSecond?: (stream: Stream) => void, endFirst?: (fd: number) => void) {
     const fd = listenTcp(loop, address, 0);
     if (!fd.ok) throw new Error(fd.error);
     const app = { address, port: localEnd(loop, fd.value).port };
@@ -30,6 +33,7 @@ describe.each([false, true])("with io_uring: %p", (usesUring) => {
     new TcpListener(loop, fd.value, {
       onAccept: (stream) => {
         seen.streams.push(stream);
+        if (seen.streams.length === 1) endFirst?.(stream.handOff());
         new TextEnd().attach(stream).onText = (end) => {
           if (!end.text.endsWith("$")) return;
           end.take();
@@ -55,17 +59,34 @@ describe.each([false, true])("with io_uring: %p", (usesUring) => {
     return { client, seen, status };
   }
 
-  test.each([1, 50_000])(
-    "a POST of %d bytes that crosses the app's close runs once, on a new connection",
-    async (bytes) => {
+  test.each([
+    [1, "close"],
+    [50_000, "close"],
+    [1, "reset"],
+    [50_000, "reset"],
+  ] as const)(
+    "a POST of %d bytes that crosses the app's %s runs once, on a new connection",
+    async (bytes, how) => {
       const { client, seen, status } = await pooled();
       // Both happen in one iteration, so the agent reads the request before it sees the close.
       loop.wheel.after(0, () => {
         client.send(post("$".padStart(bytes, "x")));
-        seen.streams[0]?.close();
+        seen.streams[0]?.[how]();
       });
       expect(await status()).toBe("200");
       expect([seen.requests, seen.streams.length]).toEqual([2, 2]);
+    },
+  );
+
+  // A batch delays the agent's write until the app has handled the same iteration's accept.
+  test.skipIf(loop.batch === undefined).each([false, true])(
+    "a POST runs once if the app ends a new connection before it arrives, by a reset: %p",
+    async (resets) => {
+      const { seen } = await pooled(undefined, (fd) => {
+        if (resets) setResetOnClose(loop, fd);
+        loop.libc.close(fd);
+      });
+      expect([seen.requests, seen.streams.length]).toEqual([1, 2]);
     },
   );
 
