@@ -15,6 +15,8 @@ const STEPS_MAX = 1_000_000;
  * value, so that many small requests cannot cost much more than one large request.
  */
 export class RegexBudget {
+  /** The steps of all budgets of this thread so far. */
+  static threadSteps = 0;
   #steps = 0;
   #limit = STEPS_MIN;
 
@@ -37,7 +39,9 @@ export class RegexBudget {
   /** Returns false if the budget is exceeded. */
   spend(steps: number): boolean {
     this.#steps += steps;
-    return !this.isExceeded;
+    if (this.isExceeded) return false;
+    RegexBudget.threadSteps += steps;
+    return true;
   }
 }
 

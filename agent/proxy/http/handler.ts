@@ -40,6 +40,8 @@ export interface RequestHandler {
   readonly defaultBodyTimeoutMs?: number;
   /** The handler for HTTP/2 clients, if it differs. */
   readonly forHttp2?: RequestHandler;
+  /** True if it matches routes. Its requests may then wait in the RoutingQueue. */
+  readonly hasRoutes?: boolean;
   /** True if gRPC-Web requests are translated to gRPC. */
   readonly takesGrpcWeb?: boolean | undefined;
   /** Returns whether a request that became a tunnel would still be allowed. */

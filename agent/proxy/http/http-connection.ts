@@ -29,6 +29,7 @@ import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
 import type { StoredView } from "./request/head-view.ts";
 import { localReply } from "./request/traffic-plan.ts";
 import { endRequest } from "./request-end.ts";
+import { QueuedRouting } from "./routing-queue.ts";
 import { openTunnel } from "./tunnel.ts";
 
 type State = "head" | "paused" | "body" | "responding" | "closed";
@@ -184,12 +185,14 @@ export class HttpConnection
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
       exchange.trace = this.context.tracer?.begin(tracing, head, this.#activeMs - exchange.startMs);
-    if (client !== undefined && !this.context.attribute(this, client))
-      this.#refuseClient(exchange, head);
+    // The handler has not seen a queued request, so its `client` is that of another one.
+    const isNamed = client !== undefined && !(decision instanceof QueuedRouting);
+    if (isNamed && !this.context.attribute(this, client)) this.#refuseClient(exchange, head);
     else if (decision.is === "local_reply") exchange.reply(decision, head);
     else if (decision.is === "paused") {
       if (this.#wait(decision, exchange, head, headEnd, end)) return end;
-      exchange.reply(localReply(FAILURES.too_many_paused), head);
+      const failure = decision instanceof QueuedRouting ? "routing_overloaded" : "too_many_paused";
+      exchange.reply(localReply(FAILURES[failure]), head);
     } else if (decision.cluster === undefined)
       exchange.reply(localReply(FAILURES.no_cluster), head);
     else {
@@ -202,7 +205,14 @@ export class HttpConnection
   #decisionFor(head: RequestHead, exchange: Exchange): ReturnType<RequestHandler["decide"]> {
     if (this.#stream.peerExpiry?.isExpired === true)
       return localReply(FAILURES.certificate_expired);
-    return this.#handler.decide(head, exchange.paused?.decision, this.#stream);
+    const handler = this.#handler;
+    const pause = exchange.paused?.decision;
+    if (pause instanceof QueuedRouting)
+      return pause.isAdmitted
+        ? handler.decide(head, pause.before, this.#stream)
+        : localReply(FAILURES.routing_overloaded);
+    const queued = handler.hasRoutes ? this.context.routingQueue.pauseFor(this, pause) : undefined;
+    return queued ?? handler.decide(head, pause, this.#stream);
   }
 
   /**

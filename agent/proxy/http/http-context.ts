@@ -1,6 +1,7 @@
 // State shared by a thread's HTTP connections: a RequestContext plus a pool of Exchange objects.
 import { type Downstream, Exchange } from "./exchange.ts";
 import { RequestContext } from "./request-context.ts";
+import { RoutingQueue } from "./routing-queue.ts";
 
 /**
  * Maximum pooled exchanges. With more concurrent requests, the extra ones are allocated and
@@ -9,6 +10,7 @@ import { RequestContext } from "./request-context.ts";
 const FREE_EXCHANGES_MAX = 1024;
 
 export class HttpContext extends RequestContext {
+  readonly routingQueue = new RoutingQueue(this);
   /** The free exchanges. */
   readonly #exchanges: Exchange[] = [];
 

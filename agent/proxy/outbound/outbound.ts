@@ -117,6 +117,7 @@ export function isTunnelAllowed(
 const NO_IDENTITY = new Uint8Array(0);
 
 class OutboundHandler implements RequestHandler {
+  readonly hasRoutes = true;
   readonly #proxy: ProxyContext;
   readonly #original: OriginalDestination;
   #client: ClientView;

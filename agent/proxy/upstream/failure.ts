@@ -98,6 +98,13 @@ export const FAILURES = {
     side: "policy",
     body: "too many requests are waiting for an authentication or authorization check",
   },
+  routing_overloaded: {
+    status: 503,
+    flag: "UO",
+    details: "routing_overloaded",
+    side: "policy",
+    body: "too many requests are waiting for the regular expressions of their routes",
+  },
   too_many_connections: {
     status: 503,
     flag: "UO",

@@ -1,0 +1,114 @@
+// Tests that requests with expensive regexes cannot fill one loop iteration (ADR 106).
+import { expect, test } from "bun:test";
+import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import { enterGateway, GATEWAY } from "../../../test/support/gateway/gateway-fixture.ts";
+import { app, dial, GET, ok, responding } from "../../../test/support/http/http-conversation.ts";
+import { Http2End } from "../../../test/support/http/http2-end.ts";
+import {
+  forwardRoute,
+  MeshFixture,
+  service,
+  VIP,
+} from "../../../test/support/mesh/mesh-fixture.ts";
+import { RegexBudget } from "../../policy/match/regex-program.ts";
+import type { HttpRoute } from "../../policy/routing.ts";
+import { STEPS_PER_ITERATION_MAX } from "./routing-queue.ts";
+
+/** Takes about 120,000 steps for PATH, which it does not match. */
+const REGEX = "/slow(?:a*){60}b";
+const PATH = `/slow${"a".repeat(1_000)}`;
+const SLOW = `GET ${PATH} HTTP/1.1\r\nhost: server\r\n\r\n`;
+const REQUESTS = 60;
+const ROUTES: HttpRoute[] = [
+  { ...forwardRoute(), matches: [{ uri: { is: "regex", value: REGEX } }] },
+  { ...forwardRoute(), matches: [{ uri: { is: "prefix", value: "/a" } }] },
+];
+
+/** Without latency, all requests arrive in one iteration. */
+function meshWith(isGateway = false): MeshFixture {
+  const mesh = new MeshFixture({ network: { latencyMs: 0 } });
+  const serves = { is: "http", hosts: [{ names: ["*"], routes: ROUTES }] } as const;
+  const gateways = GATEWAY.gateways?.map((one) => ({ ...one, serves })) ?? [];
+  mesh.swapClient(isGateway ? { ...GATEWAY, gateways } : { services: [service({}, ROUTES)] });
+  app(
+    mesh,
+    responding(() => ok()),
+  );
+  return mesh;
+}
+
+/** Advances until `isDone`. Checks that the work was split, and that no iteration had too much. */
+function expectBoundedIterations(mesh: MeshFixture, isDone: () => boolean): void {
+  const stepsAt = new Map<number, number>();
+  let before = RegexBudget.threadSteps;
+  mesh.clock.until(() => {
+    const [nowMs, steps] = [mesh.clock.nowMs(), RegexBudget.threadSteps - before];
+    stepsAt.set(nowMs, (stepsAt.get(nowMs) ?? 0) + steps);
+    before += steps;
+    return isDone();
+  });
+  const all = [...stepsAt.values()];
+  expect(all.reduce((a, b) => a + b)).toBeGreaterThan(2 * STEPS_PER_ITERATION_MAX);
+  expect(Math.max(...all)).toBeLessThan(1.5 * STEPS_PER_ITERATION_MAX);
+  expect([mesh.bugs, mesh.client.plane.context.pausedRequests]).toEqual([[], 0]);
+}
+
+const countIn = (text: string, status: number): number => text.split(`1.1 ${status} `).length - 1;
+const enter = (mesh: MeshFixture, address: string): TextEnd => {
+  const end = new TextEnd();
+  return end.attach(enterGateway(mesh.client, end, { address }));
+};
+
+test("pipelined requests are spread over iterations, and keep their order", () => {
+  const mesh = meshWith();
+  const client = dial(mesh);
+  client.send(SLOW.repeat(REQUESTS) + GET);
+  expectBoundedIterations(mesh, () => client.text.endsWith(ok()));
+  expect(countIn(client.text, 404)).toBe(REQUESTS);
+});
+
+test("HTTP/2 streams are spread over iterations", () => {
+  const mesh = meshWith();
+  const client = new Http2End("client");
+  client.attach(mesh.client.dialOut({ address: VIP, port: 80 }, client));
+  const fields = [
+    [":method", "GET"],
+    [":scheme", "http"],
+    [":path", PATH],
+    [":authority", "server"],
+  ] as const;
+  for (let i = 0; i < REQUESTS; i++) client.headers(2 * i + 1, fields, true);
+  let responses = 0;
+  expectBoundedIterations(mesh, () => {
+    responses += client.take().filter((frame) => frame.includes(":status=404")).length;
+    return responses === REQUESTS;
+  });
+});
+
+test("another client of a gateway does not wait for the first client's queue", () => {
+  const mesh = meshWith(true);
+  const heavy = Array.from({ length: REQUESTS }, () => enter(mesh, "10.0.0.7"));
+  for (const client of heavy) client.send(SLOW);
+  const other = enter(mesh, "10.9.0.8");
+  other.send(GET);
+  let unanswered = 0;
+  expectBoundedIterations(mesh, () => {
+    if (other.text === "") unanswered = heavy.filter(({ text }) => text === "").length;
+    return heavy.every(({ text }) => countIn(text, 404) === 1);
+  });
+  expect([countIn(other.text, 200), unanswered > REQUESTS / 4]).toEqual([1, true]);
+});
+
+test("a request that waits too long gets 503, and runs no regex", () => {
+  const mesh = meshWith();
+  const clients = Array.from({ length: REQUESTS }, () => dial(mesh));
+  for (const client of clients) client.send(SLOW);
+  mesh.clock.until(() => mesh.client.plane.context.pausedRequests > 0);
+  const before = RegexBudget.threadSteps;
+  mesh.clock.stall(10_000);
+  mesh.clock.pass(1_000);
+  expect(RegexBudget.threadSteps - before).toBeLessThan(1.5 * STEPS_PER_ITERATION_MAX);
+  const texts = clients.map(({ text }) => text).join();
+  expect(texts).toContain("waiting for the regular expressions");
+  expect(countIn(texts, 404) + countIn(texts, 503)).toBe(REQUESTS);
+});
