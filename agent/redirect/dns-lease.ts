@@ -1,8 +1,8 @@
 // Renews the lease that enables DNS capture. Each resolver's entry in a kernel set expires after a
 // second or two, and the main thread renews it. If that thread is late, a libc timer renews it.
-// Capture therefore lasts while the process runs, and ends soon after a kill -9 or SIGSTOP. Data
-// threads must not renew it, because the kernel blocks them while another program changes the
-// firewall.
+// Capture therefore lasts while the process runs, and ends soon after a kill -9, a SIGSTOP or a
+// hang. Data threads must not renew it, because the kernel blocks them while another program changes
+// the firewall.
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { addressBytes } from "../os/loop/address.ts";
@@ -25,9 +25,10 @@ const LIFETIMES = {
 };
 /**
  * The standby waits slightly longer than the main thread, and then renews often, because its
- * threads are also late on a starved host.
+ * threads are also late on a starved host. It gives up shortly after systemd's watchdog would have
+ * ended the agent, because a hung agent would otherwise block every lookup of the host.
  */
-const STANDBY = { graceMs: 50, everyMs: 250 };
+const STANDBY = { graceMs: 50, everyMs: 250, untilMs: 10_000 };
 const DNS_PORT = half(53);
 const TCP_AND_UDP = [Uint8Array.of(6), Uint8Array.of(17)];
 
@@ -116,7 +117,7 @@ export class DnsLease {
     const { timers, standby, kernel } = this.#deps;
     const { renewAfterMs } = LIFETIMES[this.#backend];
     this.#timer = timers.after(renewAfterMs - SLACK_MS, () => this.#renew(), SLACK_MS);
-    standby.arm(this.#add, renewAfterMs + STANDBY.graceMs, STANDBY.everyMs);
+    standby.arm(this.#add, renewAfterMs + STANDBY.graceMs, STANDBY.everyMs, STANDBY.untilMs);
     return kernel.send(this.#add);
   }
 

@@ -13,7 +13,7 @@ const IDLE_SECONDS = 86_400;
 
 // struct aiocb begins with the descriptor.
 const BUFFER_AT = 16;
-const LENGTH_AT = 24;
+export const LENGTH_AT = 24;
 const NOTIFY_AT = 44;
 const SIGEV_NONE = 1;
 /** struct aioinit. */
