@@ -159,6 +159,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     ...common,
     hasIpv6,
     threads,
+    redirectedCalls: () => upgrade.generations.older.withRedirectedCalls(threads.redirectedCalls()),
     onResolvers: (resolvers) => threads.useHostNames(namesConfig(resolvers)),
     reportReadiness: async (request) =>
       (await control()?.client.post("/v1/readiness", request)) ??

@@ -30,8 +30,9 @@ export interface HostDeps {
   readonly threads: {
     setSnapshot(snapshot: Snapshot): void;
     readonly publishContainers: ConstructorParameters<typeof TaskNetworks>[0]["publish"];
-    readonly redirectedCalls: ConstructorParameters<typeof HostRedirect>[2]["redirectedCalls"];
   };
+  /** Of this process and of all old processes. */
+  readonly redirectedCalls: ConstructorParameters<typeof HostRedirect>[2]["redirectedCalls"];
   onResolvers(names: HostDns): void;
   readonly reportReadiness: ProbesDeps["report"];
   /** True in an old process, which must leave the firewall to its successor. */
@@ -75,7 +76,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     {
       ...common,
       files: deps.files,
-      redirectedCalls: () => threads.redirectedCalls(),
+      redirectedCalls: deps.redirectedCalls,
       owners: {
         ...ownersOfHost(hostRunner(), cgroups),
         isBridged: (workload) => taskNetworks.bridged.includes(workload),

@@ -69,6 +69,7 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
       },
       useAccessLog: (mode) => threads.setAccessLog(mode),
       cut: () => threads.cut(),
+      redirectedCalls: () => threads.redirectedCalls(),
       series: () => threads.growingSeries,
       facts: () => ({ build: deps.build(), residentBytes: process.memoryUsage.rss() }),
     },

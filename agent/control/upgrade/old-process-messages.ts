@@ -4,6 +4,7 @@
 import type { ConfigUnit, SignedManifest } from "../../api/session/session.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import type { GrownSeries } from "../../observe/metrics/series-growth.ts";
+import type { ReportedCalls } from "../../os/tcp/original-destinations.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
 import type { LimitUsage } from "./limit-usage.ts";
 
@@ -30,6 +31,8 @@ export type ToOldProcess =
       readonly units: readonly (ConfigUnit | string)[];
     }
   | { readonly type: "access_log"; readonly mode: AccessLogMode }
+  /** Conntrack entries are missing. The reply is `redirected_calls`. */
+  | { readonly type: "list_redirected" }
   /** The sender was replaced, and its successor connects instead. */
   | { readonly type: "replaced" }
   /** The service stops or restarts, or there are too many old processes. */
@@ -48,4 +51,7 @@ export interface OldProcessReport {
   readonly series: readonly GrownSeries[];
 }
 
-export type FromOldProcess = OldProcessReport | { readonly type: "applied" };
+export type FromOldProcess =
+  | OldProcessReport
+  | { readonly type: "applied" }
+  | ({ readonly type: "redirected_calls" } & ReportedCalls);

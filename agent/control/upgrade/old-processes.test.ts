@@ -25,6 +25,12 @@ const sourcesOf = (...hashes: readonly string[]): Sources => ({
 });
 const keysOf = (root: string) => ({ identities: [], trustBundle: [root] });
 
+const callFrom = (port: number) => ({
+  from: { address: "10.0.0.1", port },
+  at: { address: "127.0.0.1", port: 15_001 },
+  to: { address: "10.0.0.2", port: 80 },
+});
+
 /** One cluster, whose slots begin at `first`. */
 function usageAt(first: number) {
   const slots = new SharedSlots(new ArrayBuffer(1_024));
@@ -73,6 +79,7 @@ class World {
         },
         useAccessLog() {},
         cut: () => void this.events.push("cut"),
+        redirectedCalls: async () => ({ calls: [callFrom(2)], isWhole: true }),
         series: () => [{ memory: this.table.memory, series: this.#series }],
         facts: () => ({ build: "1.0", residentBytes: 1 }),
       },
@@ -264,3 +271,17 @@ test.each(["older", "dead without systemd"])(
     expect(world.events.at(-1)).toBe("cut");
   },
 );
+
+test.each([
+  ["replies during a compile", [1, 2], true],
+  ["is silent", [1], false],
+])("redirected connections are listed with an old process that %s", async (_, ports, isWhole) => {
+  const world = new World();
+  world.compiler = "hangs";
+  const { agent } = world.startAgent();
+  await world.pass(200);
+  world.isSilent = !isWhole;
+  const all = agent.withRedirectedCalls(Promise.resolve({ calls: [callFrom(1)], isWhole: true }));
+  await world.pass(2_000);
+  expect(await all).toEqual({ calls: ports.map(callFrom), isWhole });
+});

@@ -9,6 +9,7 @@ import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import type { TableView } from "../../observe/metrics/prometheus.ts";
 import { GrownTable } from "../../observe/metrics/series-growth.ts";
 import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
+import type { ReportedCalls } from "../../os/tcp/original-destinations.ts";
 import type { Sources } from "../config/snapshot-store.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
 import type { LimitCounters } from "./limit-usage.ts";
@@ -47,6 +48,8 @@ export const SILENT_POLLS_MAX = 30;
  * closed, so they cannot cause an older process's streams to be cut.
  */
 export const LASTING_SECONDS = 960;
+/** Longer than an old process waits for its own threads. */
+const REPLY_TIMEOUT_MS = 1_500;
 
 interface Old {
   readonly pid: number;
@@ -58,6 +61,7 @@ interface Old {
   /** Undefined once the process has applied the latest version. */
   behindPolls: number | undefined;
   isEnding: boolean;
+  resolveCalls?: (reported: ReportedCalls) => void;
 }
 
 export class OldProcesses {
@@ -140,7 +144,29 @@ export class OldProcesses {
     }
   }
 
+  /**
+   * Adds the redirected connections of all old processes to those of this process. Supports one
+   * request at a time.
+   */
+  async withRedirectedCalls(own: Promise<ReportedCalls>): Promise<ReportedCalls> {
+    const all = await Promise.all([own, ...[...this.#all].map((old) => this.#callsOf(old))]);
+    return { calls: all.flatMap(({ calls }) => calls), isWhole: all.every((one) => one.isWhole) };
+  }
+
+  #callsOf(old: Old): Promise<ReportedCalls> {
+    return new Promise((resolve) => {
+      const giveUp = (): void => resolve({ calls: [], isWhole: false });
+      const timeout = this.#deps.timers.after(REPLY_TIMEOUT_MS, giveUp);
+      old.resolveCalls = (reported) => {
+        timeout.cancel();
+        resolve(reported);
+      };
+      old.channel.send({ type: "list_redirected" });
+    });
+  }
+
   #onMessage(old: Old, message: FromOldProcess): void {
+    if (message.type === "redirected_calls") old.resolveCalls?.(message);
     if (message.type === "applied") {
       old.behindPolls = undefined;
       this.publish();
@@ -159,6 +185,7 @@ export class OldProcesses {
 
   #onClose(old: Old): void {
     this.#all.delete(old);
+    old.resolveCalls?.({ calls: [], isWhole: true });
     old.release?.();
     const connections = old.report?.connections ?? 0;
     if (connections > 0)

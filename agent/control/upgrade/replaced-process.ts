@@ -12,6 +12,7 @@ import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import type { TableView } from "../../observe/metrics/prometheus.ts";
 import { SeriesGrowth } from "../../observe/metrics/series-growth.ts";
 import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
+import type { ReportedCalls } from "../../os/tcp/original-destinations.ts";
 import type { Sources } from "../config/snapshot-store.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
 import type { LimitCounters } from "./limit-usage.ts";
@@ -33,6 +34,7 @@ export interface ReplacedProcessDeps {
   useAccessLog(mode: AccessLogMode): void;
   /** Resets all connections now. */
   cut(): void;
+  redirectedCalls(): Promise<ReportedCalls>;
   series(): readonly TableView[];
   facts(): { readonly build: string; readonly residentBytes: number };
   readonly usage: Pick<LimitCounters, "connections" | "read">;
@@ -137,6 +139,11 @@ export class ReplacedProcess {
       onMessage: (message) => {
         isExpected ||= message.type === "stop" || message.type === "replaced";
         if (message.type === "stop") this.#stopped.resolve();
+        // Clients wait for this reply, so it does not queue behind a compile.
+        if (message.type === "list_redirected")
+          void this.#deps
+            .redirectedCalls()
+            .then((reported) => channel.send({ type: "redirected_calls", ...reported }));
         this.#queue = this.#queue
           .then(() => apply(message))
           .catch((cause: unknown) =>

@@ -28,7 +28,8 @@ import {
 } from "./sockets.ts";
 
 /**
- * `calls` come from this agent's threads. A process that is being replaced has further connections.
+ * `calls` come from the threads of this agent and of its old processes. A connection that is moving
+ * between them is not listed.
  */
 export interface KnownConnections extends ReportedCalls {
   readonly sockets: readonly SocketLine[];

@@ -133,6 +133,28 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       expect(await replies()).toEqual(["HTTP/1.1", "GET"]);
     });
 
+    test("connections that share a source port survive a conntrack flush in an old process", async () => {
+      const from = 40_002;
+      const { vip4 } = await lab.mesh.vipOf("vault.default.mesh");
+      const targets = [
+        { host: ADDRESS.b, port: BACKEND.http, from },
+        { host: vip4, port: APP_PORTS.http, from },
+      ];
+      const request = "GET /word-client-http-2. HTTP/1.1\r\nhost: vault\r\n\r\n";
+      const replies = async () =>
+        (await Promise.all(targets.map((to) => talkTo(client, to, `old ${to.host}`, request)))).map(
+          (reply) => reply.includes("HTTP/1.1 ") || reply,
+        );
+      expect(await replies()).toEqual([true, true]);
+      expect((await lab.mesh.upgrade("a")).code).toBe(0);
+      await eventually(
+        "the old process reports",
+        async () => (await lab.mesh.status("a"))?.oldProcesses?.length === 1,
+      );
+      await lab.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      expect(await replies()).toEqual([true, true]);
+    });
+
     test("an idle client is reset if the agent resets its connection after a conntrack flush", async () => {
       const from = 40_001;
       const on = (host: "a" | "b", command: string) =>
