@@ -1,7 +1,14 @@
 // Tests UDP flows through two agents: policy, encryption, key changes, handover and rate limits.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { CLIENT_ID, SERVER_ID, VIP, workload } from "../../../test/support/mesh/mesh-fixture.ts";
+import {
+  CLIENT_ID,
+  cluster,
+  endpoint,
+  SERVER_ID,
+  VIP,
+  workload,
+} from "../../../test/support/mesh/mesh-fixture.ts";
 import { DENIED, UdpMesh } from "../../../test/support/mesh/udp-mesh.ts";
 import { captured, MemoryDatagrams } from "../../../test/support/network/memory-datagrams.ts";
 import type { RateLimit } from "../../policy/local-workload.ts";
@@ -253,6 +260,28 @@ describe("between hosts", () => {
       mesh.settle(UDP_BOUNDS.lingerMs + 500);
       expect(ports()).toBe(2);
     });
+
+  test("a flow that is silent during a key renewal keeps its endpoint", () => {
+    const mesh = new UdpMesh();
+    mesh.swapClient({
+      services: mesh.client.plane.view?.snapshot.services ?? [],
+      clusters: [cluster({ endpoints: [0, 1], balancer: "round_robin" })],
+      endpoints: [0, 1].map((at) => endpoint(at, { isUdp: true })),
+    });
+    mesh.caller.swap();
+    // The second endpoint's host does not exist, so the flow settles on the first.
+    while (mesh.atApp.length === 0) {
+      mesh.send("first");
+      mesh.settle();
+    }
+    for (const text of ["a", "b", "c"]) {
+      mesh.caller.onCertificatesRenewed(new Set([CLIENT_ID]));
+      mesh.settle(UDP_BOUNDS.lingerMs + 500);
+      mesh.send(text);
+      mesh.settle();
+    }
+    expect(mesh.texts()).toEqual(["first", "a", "b", "c"]);
+  });
 
   test("a restarted peer is dialled again, and the flow continues", () => {
     const mesh = new UdpMesh();
