@@ -34,6 +34,10 @@ import { openTunnel } from "./tunnel.ts";
 
 type State = "head" | "paused" | "body" | "responding" | "closed";
 
+/** The failure of a request that cannot pause, because too many others have. */
+const overflowOf = (pause: Pause): Failure =>
+  pause instanceof QueuedRouting ? FAILURES.routing_overloaded : FAILURES.too_many_paused;
+
 export class HttpConnection
   extends ErrorBoundary<HttpContext>
   implements OpenConnection, Downstream
@@ -185,14 +189,12 @@ export class HttpConnection
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
       exchange.trace = this.context.tracer?.begin(tracing, head, this.#activeMs - exchange.startMs);
-    // The handler has not seen a queued request, so its `client` is that of another one.
-    const isNamed = client !== undefined && !(decision instanceof QueuedRouting);
-    if (isNamed && !this.context.attribute(this, client)) this.#refuseClient(exchange, head);
+    if (client !== undefined && !this.#attribute(client, decision))
+      this.#refuseClient(exchange, head);
     else if (decision.is === "local_reply") exchange.reply(decision, head);
     else if (decision.is === "paused") {
       if (this.#wait(decision, exchange, head, headEnd, end)) return end;
-      const failure = decision instanceof QueuedRouting ? "routing_overloaded" : "too_many_paused";
-      exchange.reply(localReply(FAILURES[failure]), head);
+      exchange.reply(localReply(overflowOf(decision)), head);
     } else if (decision.cluster === undefined)
       exchange.reply(localReply(FAILURES.no_cluster), head);
     else {
@@ -200,6 +202,12 @@ export class HttpConnection
       exchange.forward(decision, head, fields, bytes, headEnd, stop, end, limit);
     }
     return stop;
+  }
+
+  /** Returns false if the client is at its limit. */
+  #attribute(client: string, decision: ReturnType<RequestHandler["decide"]>): boolean {
+    // The handler has not seen a queued request, so its `client` is that of another one.
+    return decision instanceof QueuedRouting || this.context.attribute(this, client);
   }
 
   #decisionFor(head: RequestHead, exchange: Exchange): ReturnType<RequestHandler["decide"]> {

@@ -260,18 +260,20 @@ describe("TCP", () => {
     ])("counts failures anew after the app %s", (_, act) => {
       const { mesh, hosts, listen, refusals } = serviceOn({ ...tcp, client });
       listen(1, () => {});
-      for (let round = 0; round < 6; round++) {
-        if (round % 2 === 0) hosts[0]?.network.unlisten(8080);
-        else listen(0, (stream) => act(new TextEnd().attach(stream)));
-        const seen = () => hosts[0]?.records().length ?? 0;
-        const [before, accepted] = [seen(), refusals()[0]];
-        for (let i = 0; i < 20 && seen() === before && refusals()[0] === accepted; i++) {
-          const end = dial(mesh);
-          settle(mesh);
-          if (end.text === "hi") end.stream?.reset();
-          else end.end();
+      const untilDialled = (isDone: () => boolean): void => {
+        for (let i = 0; i < 20 && !isDone(); i++) {
+          dial(mesh).end();
           settle(mesh);
         }
+      };
+      const apps: TextEnd[] = [];
+      for (let round = 1; round <= 3; round++) {
+        hosts[0]?.network.unlisten(8080);
+        untilDialled(() => refusals()[0] === round);
+        listen(0, (stream) => apps.push(new TextEnd().attach(stream)));
+        untilDialled(() => apps.length === round);
+        act(apps[round - 1] as TextEnd);
+        settle(mesh);
       }
       expect(refusals()[0]).toBe(3);
       expect(mesh.client.count("ironmesh_endpoint_ejections_total")).toBe(0);
