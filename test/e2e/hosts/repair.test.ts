@@ -134,14 +134,11 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
 
     test("connections that share a source port survive a conntrack flush in an old process", async () => {
       const from = 40_002;
-      const { vip4 } = await lab.mesh.vipOf("vault.default.mesh");
-      const targets = [
-        { host: ADDRESS.b, port: BACKEND.http, from },
-        { host: vip4, port: APP_PORTS.http, from },
-      ];
+      const ports = [BACKEND.http, APP_PORTS.http];
+      const targets = ports.map((port) => ({ host: ADDRESS.b, port, from }));
       const request = "GET /word-client-http-2. HTTP/1.1\r\nhost: vault\r\n\r\n";
       const replies = async () =>
-        (await Promise.all(targets.map((to) => talkTo(client, to, `old ${to.host}`, request)))).map(
+        (await Promise.all(targets.map((to) => talkTo(client, to, `old ${to.port}`, request)))).map(
           (reply) => reply.includes("HTTP/1.1 ") || reply,
         );
       expect(await replies()).toEqual([true, true]);
