@@ -212,3 +212,29 @@ test("a lost connection is reset, unless it is listed as older, tracked or close
   expect(done).toEqual({ ok: true, value: { redirected: 0, cut: 1 } });
   expect(resets).toEqual(["( ( src 10.0.0.1:40000 and dst 10.0.0.2:5432 ) )"]);
 });
+
+test("a client is reset if the agent's end vanished while its entry was being restored", async () => {
+  const line = (state: string, local: string, peer: string, uid: number): string =>
+    `${state} 0 0 ${local} ${peer} uid:${uid} ino:7`;
+  const client = (port: number, state = "ESTAB") =>
+    line(state, `10.0.0.1:${port}`, "10.0.0.2:5432", 1_000);
+  const agent = (port: number) =>
+    line("ESTAB", "127.0.0.1:15001", `10.0.0.1:${port}`, plan.guard.agentUid);
+  const listings = [
+    [40_000, 40_001, 40_002].flatMap((port) => [client(port), agent(port)]),
+    [client(40_000), client(40_001), agent(40_001), client(40_002, "CLOSE-WAIT")],
+  ];
+  const resets: unknown[] = [];
+  const run = async (argv: readonly string[]) => {
+    if (argv.includes("-HKtn")) resets.push(argv.at(-1));
+    return { code: 0, stdout: listings.shift()?.join("\n") ?? "", stderr: "" };
+  };
+  const done = await restoreConntrackEntries(
+    { lookup: () => "none", restore: () => "created" },
+    plan,
+    { own, redirected: async () => ({ calls: [], isWhole: true }) },
+    { run } as unknown as Runner,
+  );
+  expect(done).toEqual({ ok: true, value: { redirected: 3, cut: 1 } });
+  expect(resets).toEqual(["( ( src 10.0.0.1:40000 and dst 10.0.0.2:5432 ) )"]);
+});

@@ -159,18 +159,39 @@ export async function restoreConntrackEntries(
   const all = { sockets: sockets.value, ...(await known.redirected()), own: known.own };
   const { found, lost } = findUntracked(all, plan);
   const outcomes = found.map((one) => conntrack.restore(one));
-  const redirected = outcomes.filter((outcome) => outcome === "created").length;
+  const restored = found.filter((_, at) => outcomes[at] === "created");
   if (outcomes.length > 0 && outcomes.every((outcome) => outcome === "refused"))
     return err("the kernel rejects new conntrack entries (is nf_conntrack_netlink missing?)");
   // No program waits on a closed socket, and it may be the agent's own.
   const untracked = lost.filter((one) => !one.socket.isClosed && conntrack.lookup(one) === "none");
-  if (untracked.length === 0) return ok({ redirected, cut: 0 });
-  const older = await readOlder(runner);
-  if (!older.ok) return older;
-  const unlisted = untracked.filter((one) => !older.value.has(elementOf(one)));
-  const cut = await resetSockets(
-    unlisted.map(({ socket }) => socket),
-    runner,
+  const older = untracked.length === 0 ? undefined : await readOlder(runner);
+  if (older?.ok === false) return older;
+  const unlisted = untracked.filter((one) => !older?.value.has(elementOf(one)));
+  const halfOpen = await findHalfOpen(restored, runner);
+  if (!halfOpen.ok) return halfOpen;
+  const broken = [...unlisted.map(({ socket }) => socket), ...halfOpen.value];
+  const cut = await resetSockets(broken, runner);
+  return cut.ok ? ok({ redirected: restored.length, cut: broken.length }) : cut;
+}
+
+/**
+ * Finds the clients whose agent reset its end after the search, but before their entry was
+ * restored. That reset was dropped, so an idle client would wait for ever.
+ */
+async function findHalfOpen(
+  restored: readonly TrackedConnection[],
+  runner: Runner,
+): Promise<Result<readonly SocketLine[], string>> {
+  if (restored.length === 0) return ok([]);
+  const sockets = await listSockets(runner);
+  if (!sockets.ok) return sockets;
+  const pairOf = ({ from, to }: Omit<Caller, "socket">): string => `${keyOf(from)} ${keyOf(to)}`;
+  const open = new Map(sockets.value.map((socket) => [pairOf(endsOf(socket)), socket]));
+  return ok(
+    restored.flatMap(({ from, to, redirectedTo = to, seenFrom = from }) => {
+      const client = open.get(pairOf({ from, to }));
+      if (client === undefined || client.isClosed || client.hasPeerEnded) return [];
+      return open.has(pairOf({ from: redirectedTo, to: seenFrom })) ? [] : [client];
+    }),
   );
-  return cut.ok ? ok({ redirected, cut: unlisted.length }) : cut;
 }
