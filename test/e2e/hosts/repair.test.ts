@@ -132,25 +132,6 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       expect(await replies()).toEqual(["HTTP/1.1", "GET"]);
     });
 
-    test("connections that share a source port survive a conntrack flush in an old process", async () => {
-      const from = 40_002;
-      const ports = [BACKEND.http, APP_PORTS.http];
-      const targets = ports.map((port) => ({ host: ADDRESS.b, port, from }));
-      const request = "GET /word-client-http-2. HTTP/1.1\r\nhost: vault\r\n\r\n";
-      const replies = async () =>
-        (await Promise.all(targets.map((to) => talkTo(client, to, `old ${to.port}`, request)))).map(
-          (reply) => reply.includes("HTTP/1.1 ") || reply,
-        );
-      expect(await replies()).toEqual([true, true]);
-      expect((await lab.mesh.upgrade("a")).code).toBe(0);
-      await eventually(
-        "the old process reports",
-        async () => (await lab.mesh.status("a"))?.oldProcesses?.length === 1,
-      );
-      await lab.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
-      expect(await replies()).toEqual([true, true]);
-    });
-
     test("an idle client is reset if the agent resets its connection after a conntrack flush", async () => {
       const from = 40_001;
       const on = (host: "a" | "b", command: string) =>
@@ -234,5 +215,25 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
         (await resolve("vault")).startsWith("240."),
       );
       expect(await resolve("www.example.org")).toBe("192.0.2.54");
+    });
+
+    // Must be last, because the fixture cannot restart an agent after an upgrade.
+    test("connections that share a source port survive a conntrack flush in an old process", async () => {
+      const from = 40_002;
+      const ports = [BACKEND.http, APP_PORTS.http];
+      const targets = ports.map((port) => ({ host: ADDRESS.b, port, from }));
+      const request = "GET /word-client-http-2. HTTP/1.1\r\nhost: vault\r\n\r\n";
+      const replies = async () =>
+        (await Promise.all(targets.map((to) => talkTo(client, to, `old ${to.port}`, request)))).map(
+          (reply) => reply.includes("HTTP/1.1 ") || reply,
+        );
+      expect(await replies()).toEqual([true, true]);
+      expect((await lab.mesh.upgrade("a")).code).toBe(0);
+      await eventually(
+        "the old process reports",
+        async () => (await lab.mesh.status("a"))?.oldProcesses?.length === 1,
+      );
+      await lab.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      expect(await replies()).toEqual([true, true]);
     });
   });
