@@ -15,7 +15,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import type { FileHandle } from "node:fs/promises";
-import { mkdir, open, readdir, readFile, rename, rm, stat } from "node:fs/promises";
+import { mkdir, open, readdir, readFile, rename, rm, stat, writeFile } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { codeOf } from "../base/errors.ts";
 
@@ -126,6 +126,33 @@ export async function appendDurably(path: string, text: string): Promise<void> {
   } finally {
     await file.close();
   }
+}
+
+/** Creates empty files, and the directory if it is missing. One fsync covers them all. */
+export async function createEmptyFiles(directory: string, names: readonly string[]): Promise<void> {
+  if (names.length === 0) return;
+  const isNew = (await mkdir(directory, { recursive: true, mode: 0o700 })) !== undefined;
+  await forEachPath(directory, names, (path) => writeFile(path, "", { mode: 0o600 }));
+  await flushDirectory(directory);
+  if (isNew) await flushDirectory(dirname(directory));
+}
+
+/** A power loss can bring the files back. */
+export const removeFiles = (directory: string, names: readonly string[]): Promise<void> =>
+  forEachPath(directory, names, (path) => rm(path, { recursive: true, force: true }));
+
+/** Leaves descriptors and pool threads for other work, even with thousands of files. */
+const CONCURRENT_FILES_MAX = 16;
+
+async function forEachPath(
+  directory: string,
+  names: readonly string[],
+  run: (path: string) => Promise<void>,
+): Promise<void> {
+  for (let at = 0; at < names.length; at += CONCURRENT_FILES_MAX)
+    await Promise.all(
+      names.slice(at, at + CONCURRENT_FILES_MAX).map((name) => run(join(directory, name))),
+    );
 }
 
 const DRAFT_SUFFIX = ".draft";

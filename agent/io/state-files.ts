@@ -11,12 +11,27 @@ import type { Timer, Timers } from "../base/clock.ts";
 import { codeOf, messageOf } from "../base/errors.ts";
 import type { Log } from "../base/log.ts";
 import { Serial } from "../base/serial.ts";
-import { flushDirectory, namesIn, readIfExists, writeDurably } from "./atomic-file.ts";
+import {
+  createEmptyFiles,
+  flushDirectory,
+  namesIn,
+  readIfExists,
+  removeFiles,
+  writeDurably,
+} from "./atomic-file.ts";
 
-/** `path` is relative to the state directory. Without `text`, the file or directory is removed. */
+/**
+ * `path` is relative to the state directory. Without `text` and `emptyFiles`, the file or directory
+ * is removed.
+ */
 export interface FileContent {
   readonly path: string;
   readonly text?: string | undefined;
+  /**
+   * `path` is a directory of empty files. `add` creates the missing names, and `retain` removes all
+   * other names. Reads see these files only once they are on disk.
+   */
+  readonly emptyFiles?: { readonly is: "add" | "retain"; readonly names: readonly string[] };
 }
 
 /** Files that are written in this order. A failure leaves the later ones untouched. */
@@ -170,9 +185,13 @@ export class StateFiles {
 
   /** Skips files that have the wanted content, because an unchanged file needs no free space. */
   async #write(files: readonly FileContent[]): Promise<void> {
-    for (const { path: relative, text } of files) {
+    for (const { path: relative, text, emptyFiles } of files) {
       const path = join(this.directory, relative);
-      if (text !== undefined) {
+      if (emptyFiles !== undefined) {
+        const [found, wanted] = [new Set(await namesIn(path)), new Set(emptyFiles.names)];
+        if (emptyFiles.is === "add") await createEmptyFiles(path, [...wanted.difference(found)]);
+        else await removeFiles(path, [...found.difference(wanted)]);
+      } else if (text !== undefined) {
         if (!(await hasContent(path, text))) await writeDurably(path, text);
       } else if (existsSync(path)) {
         await rm(path, { recursive: true, force: true });

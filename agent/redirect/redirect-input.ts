@@ -18,6 +18,7 @@ import {
   checkOwner,
   ownerText,
   type RedirectInput,
+  type RedirectWorkload,
   refuseAppPort,
 } from "./plan/input.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
@@ -171,7 +172,9 @@ export function redirectInputOf(
  */
 export function endpointPairsOf(
   snapshot: Snapshot,
-  workloads: RedirectInput["workloads"],
+  workloads: readonly Pick<RedirectWorkload, "openPorts">[] = snapshot.workloads.map(({ ports }) =>
+    portsOf(ports),
+  ),
 ): readonly AddressPort[] {
   // This host's own ports are redirected on any address. A port that may be open while the agent is
   // down must not be listed with those that never are.

@@ -9,6 +9,7 @@ import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ConfigApplier, isAbandoned } from "../../agent/control/config/applier.ts";
 import { CompilerThreads } from "../../agent/control/config/compiler-threads.ts";
+import { readClosedSnapshot } from "../../agent/control/config/guarded-ports.ts";
 import {
   DiskSnapshotStore,
   type SnapshotStore,
@@ -326,6 +327,20 @@ test("after a crash the agent serves the last appended version, never the older 
   expect(contentOf(next.snapshot)).toEqual(contentOf(host.snapshot));
   await next.plane.flush();
   expect(existsSync(log)).toBe(false);
+});
+
+test("a host that loses its snapshot still knows the endpoints of the last version", async () => {
+  const pairsOf = (snapshot: Snapshot) => endpointPairsOf(snapshot).map(String).sort();
+  const closedAt = async (stateDir: string) =>
+    pairsOf((await readClosedSnapshot(stateFilesIn(stateDir))) as Snapshot);
+  const { host, stateDir, crashed, log } = await storedThree();
+  expect(existsSync(log)).toBe(true);
+  expect(await closedAt(crashed)).toEqual(pairsOf(wholeSnapshot(host.snapshot)));
+  expect(await closedAt(crashed)).toContain("10.1.0.3,80");
+  await host.store(4, unitsAt(4, DENY_ALL)); // rewrites the full files
+  for (const name of ["tcp-80@10.1.0", "tcp-70000"])
+    writeFileSync(`${stateDir}/guarded-ports/${name}`, "");
+  expect(await closedAt(stateDir)).toEqual(pairsOf(wholeSnapshot(host.snapshot)));
 });
 
 test("a security policy change rewrites the full files, so a corrupt log cannot undo it", async () => {

@@ -1,16 +1,25 @@
 // Records the guarded ports apart from the snapshot, so that lost state closes them (ADR 95). Each
-// port is an empty file in guarded-ports/, such as `tcp-8080`. The name is all the information, so
+// port is an empty file in guarded-ports/: `tcp-8080` for a port of this host, and
+// `tcp-8080@10.0.0.5` for an endpoint that it may call. The name is all the information, so
 // truncation cannot damage it. A host without such files never had a port to guard.
-import { OUTBOUND_PORT_FIRST } from "../../api/schema/constants.ts";
-import type { FileContent, StateFiles } from "../../io/state-files.ts";
+//
+// Rule: names are added before a version is stored, and removed after it. After a crash, the files
+// then cover whichever version is on disk.
+import { MESH_PORT, OUTBOUND_PORT_FIRST } from "../../api/schema/constants.ts";
+import { ipFamily } from "../../base/net/ip-text.ts";
+import type { StateFiles } from "../../io/state-files.ts";
+import type { Endpoint } from "../../policy/clusters.ts";
 import type { InboundPort } from "../../policy/local-workload.ts";
+import { changedParts, wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
+import { ENDPOINTS_MAX } from "../../redirect/plan/input.ts";
+import { endpointPairsOf } from "../../redirect/redirect-input.ts";
 
-const DIRECTORY = "guarded-ports";
-const NAME = /^(tcp|udp)-([1-9][0-9]{0,4})(-published)?$/;
+export const GUARDED_PORTS = "guarded-ports";
+const NAME = /^(tcp|udp)-([1-9][0-9]{0,4})(?:(-published)|@([0-9a-fA-F.:]+))?$/;
 
-/** The file names, sorted. A port with `whileAgentIsDown: OPEN` has none. */
-export function guardedPortsOf({ workloads }: Snapshot): readonly string[] {
+/** The file names of this host's ports, sorted. A port with `whileAgentIsDown: OPEN` has none. */
+function localNamesOf({ workloads }: Snapshot): readonly string[] {
   const names = workloads
     .flatMap(({ ports }) => ports.filter(({ isOpenWhileDown }) => isOpenWhileDown !== true))
     .map(
@@ -20,31 +29,47 @@ export function guardedPortsOf({ workloads }: Snapshot): readonly string[] {
   return [...new Set(names)].sort();
 }
 
-/**
- * Write `added` before the snapshot and `removed` after it. After a crash, the files then cover the
- * ports of whichever snapshot is stored.
- */
-export async function guardedPortFiles(
-  snapshot: Snapshot,
-  files: StateFiles,
-): Promise<{ readonly added: readonly FileContent[]; readonly removed: readonly FileContent[] }> {
-  const wanted = guardedPortsOf(snapshot);
-  const found = await files.names(DIRECTORY).catch(() => []);
-  return {
-    added: wanted.map((name) => ({ path: `${DIRECTORY}/${name}`, text: "" })),
-    removed: found
-      .filter((name) => !wanted.includes(name))
-      .map((name) => ({ path: `${DIRECTORY}/${name}` })),
-  };
+const endpointNamesOf = (opened: Snapshot): readonly string[] =>
+  endpointPairsOf(opened).map(
+    ([address, port, protocol = "tcp"]) => `${protocol}-${port}@${address}`,
+  );
+
+/** All file names. The cost grows with the mesh. */
+export const guardedPortsOf = (snapshot: Snapshot): readonly string[] => [
+  ...localNamesOf(snapshot),
+  ...endpointNamesOf(wholeSnapshot(snapshot)),
+];
+
+export interface GuardedPortsChange {
+  readonly added: readonly string[];
+  readonly removed: readonly string[];
 }
 
 /**
- * The redirect's input for a host without a usable snapshot. It declares the recorded ports and no
- * service, and data threads never serve it. Undefined if no port is recorded.
+ * The change of the file names, at a cost that grows only with the change. Undefined unless the
+ * versions share their parts, and this host's ports and addresses.
+ */
+export function guardedPortsChange(
+  before: Snapshot,
+  after: Snapshot,
+): GuardedPortsChange | undefined {
+  const localOf = (one: Snapshot): string => `${localNamesOf(one)} ${one.host.addresses}`;
+  const parts = localOf(before) === localOf(after) ? changedParts(before, after) : undefined;
+  if (parts === undefined) return undefined;
+  const [old, now] = [new Set(endpointNamesOf(parts[0])), new Set(endpointNamesOf(parts[1]))];
+  return { added: [...now.difference(old)], removed: [...old.difference(now)] };
+}
+
+/**
+ * The redirect's input for a host without a usable snapshot. It declares the recorded ports and
+ * endpoints but no service, and data threads never serve it. Undefined if nothing is recorded.
  */
 export async function readClosedSnapshot(files: StateFiles): Promise<Snapshot | undefined> {
-  const ports = (await files.names(DIRECTORY)).sort().flatMap((name) => portOf(name) ?? []);
-  if (ports.length === 0) return undefined;
+  const recorded = (await files.names(GUARDED_PORTS)).sort().flatMap((name) => parse(name) ?? []);
+  if (recorded.length === 0) return undefined;
+  const ports = recorded.filter(({ address }) => address === undefined).map(inboundPortOf);
+  // The redirect rejects a longer list, and would then guard nothing.
+  const endpoints = recorded.flatMap((one) => endpointOf(one) ?? []).slice(0, ENDPOINTS_MAX);
   return {
     epoch: 0,
     version: 0,
@@ -53,7 +78,7 @@ export async function readClosedSnapshot(files: StateFiles): Promise<Snapshot | 
     workloads: [
       {
         namespace: "ironmesh-system",
-        name: DIRECTORY,
+        name: GUARDED_PORTS,
         identity: "",
         serviceAccount: "",
         labels: {},
@@ -65,20 +90,59 @@ export async function readClosedSnapshot(files: StateFiles): Promise<Snapshot | 
     ],
     services: [],
     clusters: [],
-    endpoints: [],
+    endpoints,
     outboundPolicy: "registry_only",
   };
 }
 
-function portOf(name: string): InboundPort | undefined {
-  const [, protocol, port, published] = NAME.exec(name) ?? [];
-  if (port === undefined) return undefined;
+interface RecordedPort {
+  readonly protocol: "tcp" | "udp";
+  readonly port: number;
+  readonly isPublished: boolean;
+  /** Undefined for a port of this host. */
+  readonly address: string | undefined;
+}
+
+/** Ignores an invalid name, because one invalid port would make the redirect reject all others. */
+function parse(name: string): RecordedPort | undefined {
+  const [, protocol, port, published, address] = NAME.exec(name) ?? [];
+  if (port === undefined || Number(port) > 65_535) return undefined;
+  if (address !== undefined && ipFamily(address) === 0) return undefined;
   return {
-    appAddress: "0.0.0.0",
-    appPort: Number(port),
     protocol: protocol === "udp" ? "udp" : "tcp",
-    isPublished: published === undefined ? undefined : true,
-    mtls: "strict",
-    services: [],
+    port: Number(port),
+    isPublished: published !== undefined,
+    address,
+  };
+}
+
+const inboundPortOf = ({ protocol, port, isPublished }: RecordedPort): InboundPort => ({
+  appAddress: "0.0.0.0",
+  appPort: port,
+  protocol,
+  isPublished: isPublished ? true : undefined,
+  mtls: "strict",
+  services: [],
+});
+
+function endpointOf({ protocol, port, address }: RecordedPort): Endpoint | undefined {
+  if (address === undefined) return undefined;
+  return {
+    id: `${address}:${port}`,
+    address,
+    port,
+    weight: 1,
+    mesh: { identity: "", serverName: "", port: MESH_PORT },
+    workload: "",
+    namespace: "",
+    labels: {},
+    slots: {
+      active: 0,
+      consecutive5xx: 0,
+      consecutiveGatewayErrors: 0,
+      ejectedUntilMs: 0,
+      ejections: 0,
+    },
+    isUdp: protocol === "udp" ? true : undefined,
   };
 }

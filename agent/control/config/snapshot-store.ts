@@ -15,12 +15,17 @@ import { join } from "node:path";
 import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
-import { appendDurably, removeDrafts } from "../../io/atomic-file.ts";
+import {
+  appendDurably,
+  createEmptyFiles,
+  removeDrafts,
+  removeFiles,
+} from "../../io/atomic-file.ts";
 import type { StateFiles } from "../../io/state-files.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { type PackedTable, sharedCopy } from "../../policy/packed-table.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import { guardedPortFiles } from "./guarded-ports.ts";
+import { GUARDED_PORTS, type GuardedPortsChange, guardedPortsOf } from "./guarded-ports.ts";
 import type { PackedSources } from "./unit-cache.ts";
 import { type ListPiece, listOf } from "./unit-list.ts";
 
@@ -66,7 +71,7 @@ export interface SnapshotStore {
    * If absent, every version is saved in full. After an error, the next write must be a save().
    * Resolves to false, without writing, if another process has changed the files.
    */
-  append?(change: StoredChange): Promise<boolean>;
+  append?(change: StoredChange, guarded: GuardedPortsChange): Promise<boolean>;
   /**
    * Resolves to undefined if the file is missing or corrupt, or changes were appended since. The
    * same holds if another build wrote it, because its compiler may interpret policies differently.
@@ -115,23 +120,26 @@ export class DiskSnapshotStore implements SnapshotStore {
     if (this.#isReadOnly) return;
     // Yield, so that the pending ack is sent first.
     await new Promise((resolve) => setImmediate(resolve));
-    const ports = await guardedPortFiles(compiled.snapshot, this.#files);
+    const names = guardedPortsOf(compiled.snapshot);
     const stored = withBuffers(compiled, (bytes) => Buffer.from(bytes).toString("base64"));
     const isStored = await this.#files.storeGroup(DIRECTORY, [
-      ...ports.added,
+      { path: GUARDED_PORTS, emptyFiles: { is: "add", names } },
       { path: pathOf(SOURCES), text: seal(SOURCES, this.#build, sources) },
       { path: pathOf(COMPILED), text: seal(COMPILED, this.#build, stored) },
       { path: pathOf(CHANGES) },
-      ...ports.removed,
+      { path: GUARDED_PORTS, emptyFiles: { is: "retain", names } },
     ]);
     this.#knownState = isStored ? this.#fileState : undefined;
   }
 
-  async append(change: StoredChange): Promise<boolean> {
+  async append(change: StoredChange, guarded: GuardedPortsChange): Promise<boolean> {
     if (this.#isReadOnly) return true;
     if (this.#files.isPending(DIRECTORY) || this.#fileState !== this.#knownState) return false;
     const body = JSON.stringify(change);
+    const guardedPorts = join(this.#files.directory, GUARDED_PORTS);
+    await createEmptyFiles(guardedPorts, guarded.added);
     await appendDurably(this.#path(CHANGES), `${sha256Hex(body)} ${body}\n`);
+    await removeFiles(guardedPorts, guarded.removed);
     this.#knownState = this.#fileState;
     return true;
   }

@@ -6,7 +6,7 @@ import type { ConfigUnit } from "../../api/session/session.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import { guardedPortsOf } from "./guarded-ports.ts";
+import { guardedPortsChange } from "./guarded-ports.ts";
 import { hashOfManifest, type SnapshotStore, type StoredChange } from "./snapshot-store.ts";
 import { cachedUnit, openSources, type SlotEntry, type UnitCache, unitsOf } from "./unit-cache.ts";
 import { type CompactManifest, changeBetween } from "./unit-list.ts";
@@ -125,8 +125,8 @@ export class VersionWriter {
     const isSmall = dictionary !== undefined && dictionary === old.cache.parts?.table.dictionary;
     // After a crash, the workloads' ports are read from the full files.
     if (!isSmall || portsOf(old.snapshot) !== portsOf(now.snapshot)) return undefined;
-    if (guardedPortsOf(old.snapshot).join() !== guardedPortsOf(now.snapshot).join())
-      return undefined;
+    const guarded = guardedPortsChange(old.snapshot, now.snapshot);
+    if (guarded === undefined) return undefined;
     const isFull = before.appended >= APPENDED_MAX || before.chars > APPENDED_CHARS_MAX;
     if (isFull || store.append === undefined) return undefined;
     const { units, ...manifest } = now.manifest.parsed;
@@ -135,7 +135,7 @@ export class VersionWriter {
     if (hasSecurityPolicy(now, hashes) || hasSecurityPolicy(old, removed)) return undefined;
     const added = hashes.map((hash) => cachedUnit(now.cache, hash) as ConfigUnit);
     const change: StoredChange = { base: before.base, manifest, pieces, added };
-    if (!(await store.append(change))) return undefined;
+    if (!(await store.append(change, guarded))) return undefined;
     const chars = added.reduce((sum, { body }) => sum + body.length, before.chars);
     return { version, base: before.base, appended: before.appended + 1, chars };
   }

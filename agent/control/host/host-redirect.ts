@@ -149,7 +149,7 @@ export class HostRedirect {
     this.#keepClosed();
   }
 
-  /** Existing rules stay, because they also capture the endpoints that `#closed` lacks. */
+  /** Existing rules stay, because `#closed` would reset open connections to PERMISSIVE ports. */
   #keepClosed(): void {
     const { timers, log } = this.#deps;
     if (this.#closed === undefined) return;

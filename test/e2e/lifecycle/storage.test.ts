@@ -144,6 +144,24 @@ test("a host that lost its snapshot keeps its ports closed, also after a boot wi
   expect((await mesh.status("b"))?.warnings).toEqual([]);
 });
 
+test("a client host that lost its snapshot sends no plaintext to an endpoint", async () => {
+  const byAddress = async (): Promise<string | undefined> =>
+    (await mesh.curl("-m", "2", `http://${ADDRESS.b}:${BACKEND.http}/`).catch(() => undefined))
+      ?.code;
+  await mesh.kill("server");
+  await mesh.kill("a");
+  for (const name of ["sources", "compiled"])
+    truncateSync(`${mesh.stateOf("agent-a")}/snapshot/${name}.json`);
+  expect((await mesh.redirect("a", "remove")).code).toBe(0);
+  expect(await byAddress()).toBe("200");
+  expect((await mesh.redirect("a", "apply", "--boot")).stderr).toContain("configuration is lost");
+  expect(await byAddress()).toBeUndefined();
+  mesh.startAgent("a");
+  mesh.startServer();
+  await untilServed();
+  await eventually("a call by address succeeds", async () => (await byAddress()) === "200");
+});
+
 test("a DENY that cannot be stored is reported, enforced, and survives an upgrade without a server", async () => {
   const free = fill("agent-b");
   await expect(mesh.apply(deny("/secret"))).rejects.toThrow(/not stored.*\n.*b: .*disk is full/);
