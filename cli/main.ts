@@ -97,6 +97,7 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
         cidrs: options.excludeCidrs,
         ports: options.excludePorts,
       },
+      defaultDenyPorts: options.defaultDenyPorts,
       sshPorts: [22],
       guardPipe: agent.guardPipe(stateDir),
     },

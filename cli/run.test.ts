@@ -168,6 +168,7 @@ test("the agent gets its options parsed, with defaults", async () => {
       dns: false,
       excludeUids: [5],
       excludePorts: [],
+      defaultDenyPorts: [],
     },
   ]);
 });

@@ -42,6 +42,7 @@ export interface RedirectSettings {
   readonly resolvers: readonly string[];
   readonly hasIpv6: boolean;
   readonly exclusions: RedirectInput["exclusions"];
+  readonly defaultDenyPorts?: RedirectInput["defaultDenyPorts"];
   readonly sshPorts: readonly number[];
   /** Path of the command pipe of the guard's owner process. */
   readonly guardPipe: string;

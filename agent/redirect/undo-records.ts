@@ -28,6 +28,7 @@ export interface RuleOptions {
   readonly backend: "auto" | "iptables" | "nft";
   readonly mode: "declared" | "all";
   readonly exclusions: RedirectInput["exclusions"];
+  readonly defaultDenyPorts?: RedirectInput["defaultDenyPorts"];
   readonly resolvers: readonly string[];
 }
 
@@ -191,18 +192,26 @@ export function undoneOptions(stateDir: string): readonly RuleOptions[] {
  */
 export function optionsInForce<T extends RuleOptions>(stateDir: string, wanted: T): T {
   const back = undoneApply(stateDir)?.back;
-  const textOf = ({ mode, exclusions }: RuleOptions): string => JSON.stringify([mode, exclusions]);
+  const textOf = ({ mode, exclusions, defaultDenyPorts = [] }: RuleOptions): string =>
+    JSON.stringify([mode, exclusions, defaultDenyPorts]);
   const isUndone = (one: RuleOptions): boolean => textOf(one) === textOf(wanted);
   if (back === undefined || !undoneOptions(stateDir).some(isUndone)) return wanted;
   const resolvers = back.resolvers.length === 0 ? [] : wanted.resolvers;
-  return { ...wanted, mode: back.mode, exclusions: back.exclusions, resolvers };
+  const { mode, exclusions, defaultDenyPorts } = back;
+  return { ...wanted, mode, exclusions, defaultDenyPorts, resolvers };
 }
 
 /**
  * Copies only the known fields, because the agent's user can edit these files and root reads them.
  */
-export const ruleOptionsOf = ({ backend, mode, exclusions, resolvers }: RuleOptions) =>
-  ({ backend, mode, exclusions, resolvers }) satisfies RuleOptions;
+export const ruleOptionsOf = ({
+  backend,
+  mode,
+  exclusions,
+  defaultDenyPorts,
+  resolvers,
+}: RuleOptions) =>
+  ({ backend, mode, exclusions, defaultDenyPorts, resolvers }) satisfies RuleOptions;
 
 /** Stores the options of the rules in the kernel, so that a later undo can return to them. */
 export function saveOptions(state: StateDirOwner, options: RuleOptions): void {

@@ -53,6 +53,7 @@ export interface AgentOptions {
   readonly excludeUids: readonly number[];
   readonly excludeCidrs: readonly string[];
   readonly excludePorts: readonly number[];
+  readonly defaultDenyPorts: readonly (readonly [first: number, last: number])[];
   readonly execProbes: boolean;
   readonly allowsTestFaults: boolean;
   readonly demo?: DemoHostConfig | undefined;
@@ -187,6 +188,11 @@ const OPTION_HELP: Readonly<Record<string, OptionHelp>> = {
     value: "<port>",
     prose: "with --mode all: do not redirect traffic to this port; repeatable",
   },
+  "default-deny-ports": {
+    value: "<first-last>",
+    prose:
+      "close these TCP and UDP ports unless a Workload declares them, such as a scheduler's range; repeatable",
+  },
   "exec-probes": {
     value: "",
     prose: "allow exec probes, which let anyone who can write a Workload run programs on this host",
@@ -294,18 +300,23 @@ function parseGiven(given: ParsedFlags): Omit<AgentOptions, "args"> {
       1,
       256,
     ),
-    excludeUids: (given.values["exclude-uid"] ?? []).map((v) =>
-      number("exclude-uid", v, 0, 2 ** 32 - 2),
-    ),
-    excludeCidrs: given.values["exclude-cidr"] ?? [],
-    excludePorts: (given.values["exclude-port"] ?? []).map((v) =>
-      number("exclude-port", v, 1, 65_535),
-    ),
+    ...redirectListsOf(given),
     execProbes: given.flags.has("exec-probes"),
     allowsTestFaults: given.flags.has("test-faults"),
     demo: parseDemoHost(given.values),
   };
 }
+
+const redirectListsOf = (given: ParsedFlags) => ({
+  excludeUids: (given.values["exclude-uid"] ?? []).map((v) =>
+    number("exclude-uid", v, 0, 2 ** 32 - 2),
+  ),
+  excludeCidrs: given.values["exclude-cidr"] ?? [],
+  excludePorts: (given.values["exclude-port"] ?? []).map((v) =>
+    number("exclude-port", v, 1, 65_535),
+  ),
+  defaultDenyPorts: (given.values["default-deny-ports"] ?? []).map(parseDeniedRange),
+});
 
 const pathsOf = (one: (name: string) => string | undefined) => ({
   stateDir: one("state-dir") ?? STATE_DIR,
@@ -370,6 +381,24 @@ function number(name: string, text: string, min: number, max: number): number {
       `--${name} must be a whole number from ${min} to ${max}, not ${JSON.stringify(text)}`,
     );
   return value;
+}
+
+/** Contains the default ports of the agent and the server. */
+const MESH_PORTS = { first: 15_000, last: 15_999 } as const;
+
+function parseDeniedRange(text: string): [first: number, last: number] {
+  const [, from, to] = /^([0-9]{1,5})-([0-9]{1,5})$/.exec(text) ?? [];
+  const [first, last] = [Number(from), Number(to)];
+  if (!(first >= 1 && first <= last && last <= 65_535))
+    throw usage(
+      `--default-deny-ports must be a range of ports such as 20000-32000, not ${JSON.stringify(text)}`,
+    );
+  if (first <= MESH_PORTS.last && last >= MESH_PORTS.first)
+    throw usage(
+      `--default-deny-ports ${text} overlaps the mesh's own ports, ${MESH_PORTS.first}-${MESH_PORTS.last}`,
+      "give one range below them and one above them",
+    );
+  return [first, last];
 }
 
 function oneOf<const T extends string>(name: string, text: string, known: readonly T[]): T {

@@ -72,6 +72,8 @@ const REFUSED: readonly [name: string, text: string, says: string][] = [
     "mode all\nexclude-cidr 10.0.0.0/40",
     "10.0.0.0/40",
   ],
+  ["a reversed range of ports", "default-deny-ports 32000-20000", "range of ports"],
+  ["a range that closes the mesh's ports", "default-deny-ports 10000-20000", "mesh's own ports"],
   ["a host name as the metrics address", "metrics localhost:15020", "IP address"],
   ["a socket path that is too long", `admin-socket /${"a".repeat(107)}`, "1 to 107 bytes"],
   ["two options joined by a literal \\n", "log-dir /var/log/a\\nno-dns", ":1: the line contains"],

@@ -77,6 +77,7 @@ export class HostRedirect {
         meshPort: MESH_PORT,
         dnsPort: DNS_PORT,
         exclusions: { uids: excludeUids, cidrs: excludeCidrs, ports: excludePorts },
+        defaultDenyPorts: options.defaultDenyPorts,
         sshPorts: [22],
         guardPipe: guardPipe(options.stateDir),
       },

@@ -78,6 +78,7 @@ export interface AgentOptions {
   readonly excludeUids: readonly number[];
   readonly excludeCidrs: readonly string[];
   readonly excludePorts: readonly number[];
+  readonly defaultDenyPorts: readonly (readonly [first: number, last: number])[];
   /** Whether readiness probes may run programs. */
   readonly execProbes: boolean;
   readonly allowsTestFaults: boolean;

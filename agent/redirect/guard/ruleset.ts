@@ -23,6 +23,7 @@ import type { RedirectPlan } from "../plan/plan.ts";
 import { CALLERS_MAX, CALLERS_SECONDS, hex } from "../plan/rules.ts";
 import { comment, readStamp } from "../plan/stamp.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+import { defaultDenyChains } from "./default-deny.ts";
 import {
   checkContainers,
   checkLocal,
@@ -159,6 +160,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
       rules: [rule("tcp flags & syn == 0 goto unlisted", ""), rule("goto reject_packet", "")],
     },
     ...conflictChain(plan, rule),
+    ...defaultDenyChains(plan, rule),
     { name: "local", hook: "", rules: localRules(plan, form, rule) },
     ...(form === "copy" ? copyEgressChains(plan, rule) : unknownFlowChains(plan, rule)),
     ...(form === "copy" ? [] : [misroutedChain(plan, rule)]),

@@ -4,6 +4,7 @@ import { isCgroupPath } from "../../base/net/cgroup-path.ts";
 import { ipFamily } from "../../base/net/ip-text.ts";
 import type { Problem } from "../../base/result.ts";
 import type { Owner } from "../../os/host/cgroup.ts";
+import type { PortRange } from "./rules.ts";
 
 export interface RedirectWorkload {
   /** For comments and messages. */
@@ -84,6 +85,8 @@ export interface RedirectInput {
   readonly portConflicts?: readonly AddressPort[] | undefined;
   readonly hasIpv6: boolean;
   readonly exclusions: Exclusions;
+  /** Ports of this host that are closed unless a workload declares them. */
+  readonly defaultDenyPorts?: readonly PortRange[] | undefined;
   /**
    * Server ports of currently open SSH sessions. They are never redirected, regardless of other
    * settings.
@@ -146,6 +149,10 @@ function checkAgent(input: RedirectInput): Problem[] {
     "listenerRange[1]": last,
   })) {
     if (!isPort(port)) problems.push(problem(name, `${port} is not a port: 1 to 65535`));
+  }
+  for (const [from, to] of input.defaultDenyPorts ?? []) {
+    if (!isPort(from) || !isPort(to) || from > to)
+      problems.push(problem("defaultDenyPorts", `${from}-${to} is not a range of ports`));
   }
   for (const port of input.sshPorts) {
     if (!isPort(port)) problems.push(problem("sshPorts", `${port} is not a port: 1 to 65535`));

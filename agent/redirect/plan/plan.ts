@@ -25,6 +25,7 @@ import {
   planContainersToOpen,
   probeRefusals,
 } from "./containers.ts";
+import { type DefaultDeny, defaultDenyOf, planDefaultDeny } from "./default-deny.ts";
 import { planDials } from "./dials.ts";
 import { planCallers, planGuard, planRefusals } from "./guard.ts";
 import { type AddressPort, checkInput, ownersOf, type RedirectInput } from "./input.ts";
@@ -65,6 +66,7 @@ export interface GuardPlan {
   readonly openPorts: readonly number[];
   readonly udpPorts: readonly number[];
   readonly hasUdp: boolean;
+  readonly defaultDeny: DefaultDeny;
   /** The targets of redirected connections. */
   readonly listenerPorts: readonly PortRange[];
   readonly containerPort: number;
@@ -136,6 +138,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       planCallers(input),
       planGuard(input, withDns),
       ...(input.guardsByIptables === true ? planRefusals(input, { withDns, withUdp }) : []),
+      ...(input.guardsByIptables === true ? planDefaultDeny(input) : []),
     ],
     endpoints,
     resolvers,
@@ -150,6 +153,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       openPorts: [...new Set(input.workloads.flatMap(({ openPorts = [] }) => openPorts))],
       udpPorts: [...new Set(input.workloads.flatMap(({ udpPorts: ports }) => ports ?? []))],
       hasUdp: withUdp,
+      defaultDeny: defaultDenyOf(input),
       listenerPorts: [...listenerPorts(input), [input.inboundPort, input.inboundPort]],
       containerPort: input.containerPort,
       tproxyPorts: input.consultsFirewall === true ? tproxyPorts(input) : [],

@@ -173,6 +173,8 @@ export type ChainName =
   | "unknown_flow_out"
   | "guard"
   | "clients"
+  | "default_deny_in"
+  | "default_deny_out"
   | "refuse_out"
   | "refuse_in"
   | "refuse_flow"

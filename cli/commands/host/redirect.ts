@@ -55,6 +55,7 @@ const FINDS_AGENT = ["config", "state-dir"];
 const SHAPES_RULES = [
   ...FINDS_AGENT,
   ...["redirect", "mode", "no-dns", "exclude-uid", "exclude-cidr", "exclude-port"],
+  "default-deny-ports",
 ];
 
 const APPLY_OPTIONS = [
