@@ -6,6 +6,7 @@
 //   originalPort     finds the source port of a connection before the redirect changed it
 //   delete           removes a finished connection, so that its port can be reused
 //   deleteUnreplied  removes connections without a reply, so that their next packet is evaluated as a first one
+import { Serial } from "../../base/serial.ts";
 import { addressBytes, readAddress, SOCKADDR_BYTES } from "../loop/address.ts";
 import { AF_INET, AF_INET6 } from "../sys/libc.ts";
 import {
@@ -47,7 +48,10 @@ const REDIRECTED_FROM = 6;
 const TIMEOUT = 7;
 const REDIRECTED_TO = 13;
 const ZONE = 18;
+const FILTER = 25;
 const STATUS_MASK = 26;
+/** CTA_FILTER_FLAG_CTA_PROTO_NUM and _DST_PORT, in the host's byte order. */
+const BY_DESTINATION_PORT = new Uint8Array(Uint32Array.of((1 << 3) | (1 << 5)).buffer);
 const TCP = 6;
 const ESTABLISHED = 3;
 /** TCP_CONNTRACK_TIME_WAIT, TCP_CONNTRACK_CLOSE */
@@ -74,8 +78,10 @@ const TIMEOUT_SECONDS = 3_600;
 const REQUEST_BYTES = 3_072;
 /** The kernel returns at most this much per read. */
 const RESPONSE_BYTES = 32_768;
-/** 64 MB of entries. Kernels before 5.15 ignore the filter by status. */
-const LIST_READS_MAX = 2_048;
+/** A listing lets other work run after this many reads, which hold about 700 entries. */
+const READS_PER_TURN = 4;
+/** The kernel walks its whole table for each filter, so more ports share one unfiltered listing. */
+const PORT_FILTERS_MAX = 8;
 
 export interface End {
   readonly address: string;
@@ -103,6 +109,9 @@ interface DirectEntry extends ConnectionEnds {
 
 export class ConntrackSocket {
   #opened: NetlinkSocket | undefined;
+  /** Listings have their own socket, because other requests run between their reads. */
+  #listing: NetlinkSocket | undefined;
+  readonly #listings = new Serial();
 
   get #socket(): NetlinkSocket {
     this.#opened ??= netfilterSocket(REQUEST_BYTES, RESPONSE_BYTES);
@@ -142,11 +151,21 @@ export class ConntrackSocket {
     return (status & DST_NAT) === 0 ? "direct" : "translated";
   }
 
-  /** Lists the open connections that a destination which satisfies `matches` has itself replied to. */
-  listDirect(matches: (to: End) => boolean): ConnectionEnds[] {
-    return this.#list(SEEN_REPLY, (entry) =>
-      matches(entry.to) && !hasEnded(entry) ? { from: entry.from, to: entry.to } : undefined,
-    );
+  /** Lists the open connections that one of these destinations has itself replied to. */
+  async listDirect(destinations: readonly End[]): Promise<ConnectionEnds[]> {
+    const keyOf = ({ address, port }: End): string => `${address} ${port}`;
+    const keys = new Set(destinations.map(keyOf));
+    const byPort = new Map(destinations.map((to) => [`${familyOf(to)} ${to.port}`, to]));
+    const found: ConnectionEnds[][] = [];
+    for (const like of byPort.size > PORT_FILTERS_MAX ? [undefined] : byPort.values())
+      found.push(
+        await this.#list(SEEN_REPLY, like, (entry) => {
+          const { from, to } = entry;
+          const isWanted = keys.has(keyOf(to)) && to.port === (like ?? to).port;
+          return isWanted && !hasEnded(entry) ? { from, to } : undefined;
+        }),
+      );
+    return found.flat();
   }
 
   /**
@@ -175,8 +194,8 @@ export class ConntrackSocket {
    * an entry would send retransmissions wherever the first packet went. Redirected entries are
    * kept.
    */
-  deleteUnreplied(matches: (to: End) => boolean): number {
-    const found = this.#list(0, (entry) =>
+  async deleteUnreplied(matches: (to: End) => boolean): Promise<number> {
+    const found = await this.#list(0, undefined, (entry) =>
       matches(entry.to) ? { family: familyOf(entry.to), name: nameOf(entry) } : undefined,
     );
     return found.filter(({ family, name }) => {
@@ -185,21 +204,36 @@ export class ConntrackSocket {
     }).length;
   }
 
-  /** `status` is SEEN_REPLY or 0. `select` must copy what it keeps of an entry's attributes. */
-  #list<T>(status: number, select: (entry: DirectEntry) => T | undefined): T[] {
+  /**
+   * `status` is SEEN_REPLY or 0. With `like`, the kernel lists only its family and port. `select`
+   * must check again, because kernels before 5.8 ignore that filter. It must copy what it keeps of
+   * an entry's attributes.
+   */
+  #list<T>(
+    status: number,
+    like: End | undefined,
+    select: (entry: DirectEntry) => T | undefined,
+  ): Promise<T[]> {
     const filter: Attribute[] = [
       [STATUS, word(status)],
       [STATUS_MASK, word(SEEN_REPLY | DST_NAT)],
+      ...(like === undefined ? [] : portFilterOf(like)),
     ];
-    this.#send(GET, NLM_F_REQUEST | NLM_F_DUMP, 0, filter.flatMap(encode));
-    const { bytes } = this.#socket;
-    const found: T[] = [];
-    this.#socket.receiveDump((at, end) => {
-      const entry = readDirect(bytes.subarray(at, end), status);
-      const one = entry && select(entry);
-      if (one !== undefined) found.push(one);
-    }, LIST_READS_MAX);
-    return found;
+    const family = like === undefined ? 0 : familyOf(like);
+    return this.#listings.run(async () => {
+      this.#listing ??= netfilterSocket(REQUEST_BYTES, RESPONSE_BYTES);
+      const socket = this.#listing;
+      socket.send(message(GET, NLM_F_REQUEST | NLM_F_DUMP, family, filter.flatMap(encode)));
+      const found: T[] = [];
+      const visit = (at: number, end: number): void => {
+        const entry = readDirect(socket.bytes.subarray(at, end), status);
+        const one = entry && select(entry);
+        if (one !== undefined) found.push(one);
+      };
+      while (!socket.receiveDump(visit, READS_PER_TURN))
+        await new Promise((resolve) => setImmediate(resolve));
+      return found;
+    });
   }
 
   #send(type: number, flags: number, family: number, body: readonly number[]): void {
@@ -240,6 +274,11 @@ function tupleOf(from: End, to: End): readonly Attribute[] {
     ],
   ];
 }
+
+const portFilterOf = (to: End): readonly Attribute[] => [
+  [TUPLE_ORIGINAL, tupleOf(to, to)],
+  [FILTER, [[1, BY_DESTINATION_PORT]]],
+];
 
 function natRangeOf(at: End): readonly Attribute[] {
   const [first, last] = at.address.includes(":") ? [4, 5] : [1, 2];

@@ -11,7 +11,7 @@ import {
 
 const [RTM_NEWLINK, RTM_GETLINK, RTM_NEWADDR, RTM_GETADDR] = [16, 18, 20, 22];
 
-test("the rest of an abandoned dump is not read as the response to the next request", () => {
+test("a dump that is read in parts is complete, and leaves nothing for the next request", () => {
   const socket = new NetlinkSocket({
     protocol: NETLINK_ROUTE,
     requestBytes: 64,
@@ -22,10 +22,13 @@ test("the rest of an abandoned dump is not read as the response to the next requ
     writeHeader(request, 0, request.length, type, NLM_F_REQUEST | NLM_F_DUMP);
     expect(socket.send(request)).toBe(true);
     const types = new Set<number>();
-    socket.receiveDump((at) => types.add(typeAt(socket.bytes, at)), readsMax);
+    const read = (count?: number): boolean =>
+      socket.receiveDump((at) => types.add(typeAt(socket.bytes, at)), count);
+    expect(read(readsMax)).toBe(readsMax === undefined);
+    if (readsMax !== undefined) expect(read()).toBe(true);
     return types;
   };
   expect(dump(RTM_GETLINK)).toEqual(new Set([RTM_NEWLINK]));
-  expect(dump(RTM_GETLINK, 0)).toEqual(new Set());
+  expect(dump(RTM_GETLINK, 0)).toEqual(new Set([RTM_NEWLINK]));
   expect(dump(RTM_GETADDR)).toEqual(new Set([RTM_NEWADDR]));
 });

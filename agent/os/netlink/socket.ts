@@ -124,18 +124,21 @@ export class NetlinkSocket {
 
   /**
    * Reads the response to an NLM_F_DUMP request, up to NLMSG_DONE or NLMSG_ERROR, which are not
-   * visited. Stops after `readsMax` datagrams.
+   * visited. Returns false if it stopped after `readsMax` datagrams. The caller must then call it
+   * again before the next request, which would otherwise get the rest as its response.
    */
-  receiveDump(onMessage: OnMessage, readsMax = Number.POSITIVE_INFINITY): void {
+  receiveDump(onMessage: OnMessage, readsMax = Number.POSITIVE_INFINITY): boolean {
     let isOver = false;
     const visit: OnMessage = (at, end) => {
       isOver ||= typeAt(this.bytes, at) <= NLMSG_DONE;
       if (!isOver) onMessage(at, end);
     };
-    for (let reads = 0; reads < readsMax && !isOver; reads++)
-      if (!this.receiveMessages(visit)) break;
-    // Otherwise the rest of the dump would be read as the responses to later requests.
-    if (!isOver) this.#close();
+    for (let reads = 0; reads < readsMax && !isOver; reads++) {
+      if (this.receiveMessages(visit)) continue;
+      this.#close(); // the dump broke off
+      return true;
+    }
+    return isOver;
   }
 
   #open(): void {

@@ -105,7 +105,7 @@ const HANDSHAKE_MS = 300;
  * still be on its way. Its connection must be open before the older ones are listed.
  */
 async function settleHandshakes(plan: RedirectPlan, { conntrack }: Host): Promise<void> {
-  if ((conntrack?.deleteUnreplied(isGuarded(plan)) ?? 0) > 0)
+  if (((await conntrack?.deleteUnreplied(isGuarded(plan))) ?? 0) > 0)
     await new Promise((resolve) => setTimeout(resolve, HANDSHAKE_MS));
 }
 

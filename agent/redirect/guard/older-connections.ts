@@ -136,10 +136,10 @@ export async function findOlder(
   deps: OlderDeps,
 ): Promise<Result<readonly ConnectionEnds[], string>> {
   const local = await findLocal(declared, guard, deps);
-  const keys = new Set(tcpEnds(declared.forContainers).map(keyOf));
-  if (!local.ok || keys.size === 0 || guard.containerBridges.length === 0) return local;
+  const ends = tcpEnds(declared.forContainers);
+  if (!local.ok || ends.length === 0 || guard.containerBridges.length === 0) return local;
   // Containers' sockets are in other namespaces, so only conntrack knows their connections.
-  return ok([...local.value, ...(deps.conntrack?.listDirect((to) => keys.has(keyOf(to))) ?? [])]);
+  return ok([...local.value, ...((await deps.conntrack?.listDirect(ends)) ?? [])]);
 }
 
 async function findLocal(
