@@ -61,6 +61,14 @@ describe.skipIf(!canRun("nft's listings"))("nft's listings", () => {
       expect(parseListing(text.slice(0, end)).ok).toBe(false);
   });
 
+  test("a comment with a line break and a brace does not end its table", async () => {
+    const rules = 'accept comment "one\n}\ntwo"; drop comment "ironmesh:0000000c why";';
+    const created = await lab.runner.run(["nft", `table inet lines { chain c { ${rules} }; }`]);
+    expect(created.stderr).toBe("");
+    const view = await readTable(lab.runner, "inet lines");
+    expect(view.ok && view.value?.chains.get("c")).toEqual(["foreign", "0000000c"]);
+  });
+
   test("a table that a process owns is read like any other", async () => {
     const owner = lab.runner.feed(["nft", "-i"]);
     owner.write(table("held", "flags owner;"));

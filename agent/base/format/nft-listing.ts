@@ -44,8 +44,12 @@ const BASE = /^type (\S+) hook (\S+) .*?priority ([^;]+);(?: policy (\w+);)?/;
 const ELEMENT = /(?:"[^"]*"|[^,"])+/g;
 const TOKEN = /"[^"]*"|\S+/g;
 
+/** nft prints these texts as they are, line breaks included. */
+const FREE_TEXT = /\b(?:comment|prefix) "[^"]*"/g;
+
 /** Fails if the text ends inside a table. */
-export function parseListing(text: string): Result<readonly ListedTable[], string> {
+export function parseListing(listing: string): Result<readonly ListedTable[], string> {
+  const text = listing.replace(FREE_TEXT, (quoted) => quoted.replaceAll("\n", " "));
   const tables = [...text.matchAll(TABLE)];
   if (tables.length !== (text.match(/^table /gm)?.length ?? 0))
     return err(`nft's listing is cut off after ${text.length} characters`);

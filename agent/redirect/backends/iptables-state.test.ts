@@ -70,3 +70,13 @@ test("a foreign rule in the agent's chain is a difference", () => {
     "ip nat: chain IRONMESH_OUT has rules that differ from the plan",
   );
 });
+
+test("a line break in another rule's comment starts no table", () => {
+  const saved = [
+    "*nat",
+    ":IRONMESH_OUT - [0:0]",
+    '-A OUTPUT -m comment --comment "a \\" b\n* item" -j ACCEPT',
+    "-A IRONMESH_OUT -j RETURN",
+  ];
+  expect(readState(saved.join("\n")).get("nat")?.chains.get("IRONMESH_OUT")).toEqual(["-j RETURN"]);
+});

@@ -22,10 +22,14 @@ interface TableReading {
   readonly jumps: { from: string; line: string }[];
 }
 
+/** iptables-save escapes quotes in a comment, but not line breaks. */
+const COMMENT = /--comment "(?:[^"\\]|\\.)*"/gs;
+
 export function readState(saved: string): IptablesState {
   const state = new Map<Table, TableReading>();
   let here: TableReading | undefined;
-  for (const row of saved.split("\n")) {
+  const text = saved.replace(COMMENT, (quoted) => quoted.replaceAll("\n", " "));
+  for (const row of text.split("\n")) {
     if (row.startsWith("*")) {
       const table = TABLES.find((name) => row === `*${name}`);
       here = table === undefined ? undefined : { chains: new Map(), jumps: [] };
