@@ -25,6 +25,8 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
     uses: 3 as number | undefined,
     /** Name of the dormant table. */
     dormant: "",
+    /** Handle of the table nat. */
+    handle: 1,
     /** Policy of the chain hook_in in the guard's copy. */
     policy: "accept",
     legacy: undefined as number | undefined,
@@ -64,7 +66,10 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
         kernel.chainReads++;
         return `${table} ${name}` === "nat IRONMESH_IN" ? kernel.uses?.toString() : undefined;
       },
-      isDormant: (table) => table === kernel.dormant,
+      tableState: ({ table }) => ({
+        isDormant: table === kernel.dormant,
+        handle: table === "nat" ? kernel.handle : 1,
+      }),
       generation: () => kernel.generation ?? kernel.uses ?? 0,
       fingerprint: (_, ipsets) => () => {
         const counts = [kernel.generation ?? kernel.uses, kernel.refused, kernel.forgotten];
@@ -118,11 +123,18 @@ test("rules that another program removed are restored once", async () => {
   ]);
 });
 
+test("a table that a saved firewall replaced is compared, although its rule counts are unchanged", async () => {
+  const { kernel, seconds } = world();
+  await seconds(2);
+  Object.assign(kernel, { handle: 2, generation: 7 });
+  expect(await seconds(1)).toContain("compared");
+});
+
 test("a dormant table and a changed base chain of the guard are restored, once", async () => {
   const changes = {
-    "flags of ironmesh": { dormant: "ironmesh" },
-    "flags of ironmesh_guard": { dormant: "ironmesh_guard" },
-    "flags of ironmesh_guard_copy": { dormant: "ironmesh_guard_copy" },
+    "table ip nat": { dormant: "nat" },
+    "table inet ironmesh_guard": { dormant: "ironmesh_guard" },
+    "table inet ironmesh_guard_copy": { dormant: "ironmesh_guard_copy" },
     "chains of ironmesh_guard_copy": { policy: "drop" },
   };
   for (const [description, change] of Object.entries(changes)) {
@@ -231,7 +243,7 @@ test("the guard is recreated if its owner process died", async () => {
 });
 
 test("a guard or chain lost between the first comparison and the first poll is recreated", async () => {
-  for (const atStart of [{ refused: undefined }, { uses: undefined }, { dormant: "ironmesh" }])
+  for (const atStart of [{ refused: undefined }, { uses: undefined }, { dormant: "nat" }])
     expect(await world(atStart).seconds(5)).toEqual(["repaired", "compared"]);
 });
 

@@ -4,10 +4,9 @@
 // kernel does not report.
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
-import type { NftObject } from "../os/netlink/nft-socket.ts";
+import type { NftObject, NftTable, TableState } from "../os/netlink/nft-socket.ts";
 import { FIREWALL_BACKENDS } from "./backends/apply.ts";
 import { setName } from "./backends/iptables.ts";
-import { NFT_TABLE } from "./backends/nft.ts";
 import type { Growth } from "./guard/apply.ts";
 import { guardChains, NOTIFY_QUOTA, REFUSED_SECONDS } from "./guard/ruleset.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
@@ -16,7 +15,7 @@ import type { RedirectPlan } from "./plan/plan.ts";
 export interface KernelRules {
   packets(counters: readonly NftObject[]): readonly (number | undefined)[];
   chainState(chain: NftObject): string | undefined;
-  isDormant(table: string): boolean;
+  tableState(table: NftTable): TableState | undefined;
   generation(): number | undefined;
   fingerprint(counters: readonly NftObject[], ipsets: readonly string[]): () => number | undefined;
   resetQuota(quota: NftObject): void;
@@ -76,7 +75,6 @@ const REPAIR_DECAY = 0.1;
 const CHECKS_BETWEEN_LOGS = 10;
 const CLIENTS_LOGGED_MAX = 5;
 
-const REDIRECT = NFT_TABLE.replace("inet ", "");
 const GUARD = "ironmesh_guard";
 const COPY = "ironmesh_guard_copy";
 const UNTRACKED_COUNTER = { family: "inet", table: GUARD, name: "unknown_flow" } as const;
@@ -418,7 +416,8 @@ export class DriftDetector {
 
   /**
    * The reading changes when rules, tables or routes are added or removed, a base chain changes, or
-   * one of our tables becomes dormant.
+   * a table becomes dormant. It also changes when a saved firewall replaces a table, because the
+   * saved rules may be outdated although their number is right.
    */
   #read(counts: Counts): Reading {
     const { kernel } = this.#deps;
@@ -429,8 +428,12 @@ export class DriftDetector {
       const chains = this.#guardChains.filter((chain) => chain.table === table);
       reading.set(`chains of ${table}`, chains.map((chain) => kernel.chainState(chain)).join("/"));
     }
-    for (const table of [REDIRECT, GUARD, COPY])
-      reading.set(`flags of ${table}`, kernel.isDormant(table) ? "-" : "+");
+    for (const { family, table } of [...this.#chains, ...this.#guardChains]) {
+      const key = `table ${family} ${table}`;
+      if (reading.has(key)) continue;
+      const state = kernel.tableState({ family, table });
+      reading.set(key, state?.isDormant === true ? "-" : `handle ${state?.handle}`);
+    }
     reading.set("routes", kernel.routes().join());
     return reading;
   }

@@ -95,7 +95,7 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
         kernel: {
           packets: (counters) => counters.map(() => 0),
           chainState: () => "1",
-          isDormant: () => false,
+          tableState: () => undefined,
           legacyEntries: () => undefined,
           routes: () => [],
           resetQuota: () => {},
@@ -106,8 +106,8 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
         conntrack: {
           restore: () => "known",
           lookup: () => "direct",
-          listDirect: () => [],
-          deleteUnreplied: () => 0,
+          listDirect: async () => [],
+          deleteUnreplied: async () => 0,
         },
         redirectedCalls: async () => ({ calls: [], isWhole: true }),
         hostAddresses: () => [],

@@ -3,7 +3,7 @@
 import { LegacyTables } from "./legacy-tables.ts";
 import { isTransaction, NetfilterSocket } from "./netfilter.ts";
 import { AsyncNetfilterSocket } from "./netfilter-async.ts";
-import { type NftObject, NftSocket } from "./nft-socket.ts";
+import { type NftObject, NftSocket, type NftTable, type TableState } from "./nft-socket.ts";
 import { RouteSocket } from "./route-socket.ts";
 
 export class KernelRules {
@@ -52,8 +52,8 @@ export class KernelRules {
   }
 
   /** See NftSocket. */
-  isDormant(table: string): boolean {
-    return this.#nft.isDormant(table);
+  tableState(table: NftTable): TableState | undefined {
+    return this.#nft.tableState(table);
   }
 
   /** See NftSocket. */

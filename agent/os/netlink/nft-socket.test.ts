@@ -74,7 +74,7 @@ import { NftSocket } from ${JSON.stringify(resolve("agent/os/netlink/nft-socket.
 const socket = new NftSocket();
 const after = (command) => {
   execFileSync("nft", [command]);
-  return [socket.chainState({ family: "inet", table: "own", name: "one" }), socket.isDormant("own")];
+  return [socket.chainState({ family: "inet", table: "own", name: "one" }), socket.tableState({ family: "inet", table: "own" }).isDormant];
 };
 const chain = (head) => after("add chain inet own one; delete chain inet own one; add chain inet own one { " + head + "; }");
 const first = "type filter hook input priority 0";

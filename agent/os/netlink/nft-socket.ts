@@ -27,7 +27,7 @@ const OBJECT_IS_QUOTA = 2;
 const TABLE_IS_DORMANT = 1;
 /** Attributes of a chain: hook with priority, policy, use count and type. */
 const CHAIN_STATE = [4, 5, 6, 7];
-const FAMILY = { inet: 1, ip: 2, ip6: 10 } as const;
+export const FAMILY = { inet: 1, ip: 2, ip6: 10 } as const;
 
 const MEMORY_BYTES = 8_192;
 const RESPONSE_AT = 1_024;
@@ -36,11 +36,20 @@ const REST_AT = MEMORY_BYTES - REST_BYTES;
 
 type Attribute = readonly [type: number, value: string | number | Uint8Array];
 
-/** Identifies a chain, counter or quota, in nft's terms. */
-export interface NftObject {
+export interface NftTable {
   readonly family: keyof typeof FAMILY;
   readonly table: string;
+}
+
+/** Identifies a chain, counter or quota, in nft's terms. */
+export interface NftObject extends NftTable {
   readonly name: string;
+}
+
+export interface TableState {
+  readonly isDormant: boolean;
+  /** Differs after the table was deleted and created again. 0 before Linux 4.16. */
+  readonly handle: number;
 }
 
 export class NftSocket {
@@ -106,11 +115,16 @@ export class NftSocket {
     }).join(" ");
   }
 
-  /** `table` is an inet table. Returns false if it does not exist. */
-  isDormant(table: string): boolean {
-    const value = this.#find(this.#query(GET_TABLE, "inet", [[1, table]]), 2);
-    const flags = value && this.#socket.view.getUint32(value.start);
-    return ((flags ?? 0) & TABLE_IS_DORMANT) !== 0;
+  /** Undefined if the table does not exist. */
+  tableState({ family, table }: NftTable): TableState | undefined {
+    const response = this.#query(GET_TABLE, family, [[1, table]]);
+    if (response === undefined) return undefined;
+    const { view } = this.#socket;
+    const [flags, handle] = [this.#find(response, 2), this.#find(response, 4)];
+    return {
+      isDormant: flags !== undefined && (view.getUint32(flags.start) & TABLE_IS_DORMANT) !== 0,
+      handle: handle === undefined ? 0 : Number(view.getBigUint64(handle.start)),
+    };
   }
 
   /**

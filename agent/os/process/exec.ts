@@ -2,6 +2,8 @@
 // other difference is that they cannot use netlink.
 import type { Log } from "../../base/log.ts";
 import { readCgroupTable, type TableOutline } from "../netlink/nft-outline.ts";
+import type { NftTable } from "../netlink/nft-socket.ts";
+import { deleteEmptyTable, isDormant } from "../netlink/nft-tables.ts";
 
 export interface ExecResult {
   /** Exit code; 127 if the program does not exist. */
@@ -30,6 +32,9 @@ export interface Runner {
   detach(argv: readonly string[], descriptors: readonly number[]): void;
   /** See nft-outline.ts. Absent where programs run in another namespace than this process. */
   readCgroupTable?(table: string): TableOutline | undefined;
+  /** See nft-tables.ts. Absent like readCgroupTable(). */
+  isDormant?(table: NftTable): boolean;
+  deleteEmptyTable?(table: NftTable, chains: readonly string[]): boolean;
 }
 
 /** No firewall command takes this long unless the kernel or another program's lock is stuck. */
@@ -57,7 +62,7 @@ export function hostRunner(prefix: readonly string[] = []): Runner {
     },
     feed: (argv) => feedProgram([...prefix, ...argv]),
     detach: (argv, descriptors) => detachProgram([...prefix, ...argv], descriptors),
-    ...(prefix.length === 0 ? { readCgroupTable } : {}),
+    ...(prefix.length === 0 ? { readCgroupTable, isDormant, deleteEmptyTable } : {}),
   };
 }
 

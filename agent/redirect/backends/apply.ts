@@ -8,7 +8,7 @@ import { withoutHolds } from "../plan/nfqueue.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { removeDeviceRoutes, routeDevices } from "./device-routes.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
-import { iptablesBackend } from "./iptables-kernel.ts";
+import { dormantTables, iptablesBackend } from "./iptables-kernel.ts";
 import { NFT_TABLE } from "./nft.ts";
 import { nftBackend } from "./nft-kernel.ts";
 import { kernelRoutes, plannedRoutes, reconcileRoutes } from "./routes.ts";
@@ -79,7 +79,8 @@ export async function applyRedirect(
   const rules = routes.ok ? withMessage(await applyRules(plan, runner)) : routes;
   if (routes.ok && rules.ok) {
     const devices = routeDevices(plan.families, runner);
-    const weakness = await enableSourcePreservation(runner);
+    const weaknesses = [...dormantTables(plan, runner), await enableSourcePreservation(runner)];
+    const weakness = weaknesses.filter((one) => one !== undefined).join("; ");
     await devices;
     return ok({ changed: routes.value || rules.value, ...(weakness ? { weakness } : {}) });
   }

@@ -174,7 +174,7 @@ async function iptablesDifferences(
   plan: RedirectPlan,
   runner: Runner,
 ): Promise<Result<string[], ExecError>> {
-  const found: string[] = [];
+  const found = dormantTables(plan, runner);
   for (const family of FAMILIES) {
     const now = await stateOf(family, plan.variant, runner);
     if (!now.ok && isNeeded(family, plan)) return now;
@@ -182,6 +182,22 @@ async function iptablesDifferences(
   }
   const sets = await setChanges(plan, runner);
   return sets.ok ? ok([...found, ...sets.value.map((line) => `ipset: not done: ${line}`)]) : sets;
+}
+
+/**
+ * One sentence for each dormant table that holds our chains. The agent does not activate such a
+ * table, because that would also activate the rules that the operator has switched off.
+ */
+export function dormantTables(plan: RedirectPlan, runner: Runner): string[] {
+  if (plan.backend !== "iptables" || plan.variant === "legacy") return [];
+  return plan.families.flatMap((family) =>
+    tablesOf(plan, family)
+      .filter(({ table }) => runner.isDormant?.({ family, table }) === true)
+      .map(
+        ({ table }) =>
+          `table ${family} ${table} is dormant, so its rules see no packet: activate it with \`nft add table ${family} ${table}\``,
+      ),
+  );
 }
 
 function familyDifferences(plan: RedirectPlan, family: Family, now: IptablesState): string[] {

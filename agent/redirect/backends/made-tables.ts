@@ -19,11 +19,12 @@ export async function removeMadeTables(
       sets.size === 0 &&
       chains.every(({ rules, base }) => rules.length === 0 && base?.policy !== "drop");
     if (!isEmpty) continue;
-    // A rule added since the listing is deleted too, because nft has no "delete only if empty".
-    const text = [
-      ...chains.map((chain) => `delete chain ${family} ${table} ${chain.name}`),
-      `delete table ${family} ${table}`,
-    ];
-    await runner.run(["nft", "-f", "-"], `${text.join("\n")}\n`);
+    // The kernel checks again, because another program may have added a rule since the listing.
+    if (runner.deleteEmptyTable !== undefined)
+      runner.deleteEmptyTable(
+        { family, table },
+        chains.map(({ name }) => name),
+      );
+    else await runner.run(["nft", "delete", "table", family, table]);
   }
 }

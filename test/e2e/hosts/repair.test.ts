@@ -22,6 +22,9 @@ const CHANGES: Readonly<Record<string, string>> = {
   "a tool that makes tables dormant": `
     for t in $(nft list tables | grep -E 'inet ironmesh(_guard_copy)?$' | cut -d' ' -f3); do nft "add table inet $t { flags dormant; }"; done`,
   "iptables-restore of a saved file": eachFamily(`printf '${EMPTY}' | IPTABLES-restore`),
+  "netfilter-persistent reload, with outdated rules of the mesh": eachFamily(
+    "IPTABLES-save | sed -E 's/(ironmesh:)[0-9a-f]{4}/\\10000/' | IPTABLES-restore",
+  ),
   "a firewall that empties all tables, twice": eachFamily(
     "for t in nat mangle filter; do IPTABLES -t $t -F; IPTABLES -t $t -X; done; sleep 0.3; for t in nat mangle filter; do IPTABLES -t $t -F; done",
   ),
@@ -103,6 +106,19 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
           expect(leaked).toEqual([]);
           expect(await isServed()).toBe(true);
         });
+
+    if (backend === "iptables")
+      test("a dormant iptables table is reported until the operator activates it", async () => {
+        const nft = (command: string) => lab.mesh.hosts.run("b", ["nft", command], { uid: 0 });
+        const problem = async () => (await lab.mesh.status("b"))?.redirect.problem ?? "";
+        await nft("add table ip nat { flags dormant; }");
+        await eventually("the agent reports it", async () => /dormant/.test(await problem()));
+        const { stdout, stderr } = await lab.mesh.redirect("b", "status");
+        expect(stdout + stderr).toContain("table ip nat is dormant");
+        await nft("add table ip nat");
+        await eventually("the report ends", async () => !/dormant/.test(await problem()));
+        await eventually("allowed requests are served", isServed);
+      });
 
     test("connections survive a conntrack flush, whichever side sends first, and never bypass the agent", async () => {
       const port = BACKEND.echo;
