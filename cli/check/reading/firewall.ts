@@ -42,7 +42,7 @@ export async function readFirewall(timeoutMs: number): Promise<Result<Firewall, 
   const variants = ["nft", ...(hasLegacyTables() ? ["legacy"] : [])];
   const programs = variants.flatMap((variant) => [`iptables-${variant}`, `ip6tables-${variant}`]);
   const [nft, ...saved] = await Promise.all([
-    runProgram(["nft", "-y", "-t", "list", "ruleset"], timeoutMs),
+    runProgram(["nft", "-y", "list", "chains"], timeoutMs),
     ...programs.map((program) => runProgram([`${program}-save`], timeoutMs)),
   ]);
   const all = [nft, ...saved];
@@ -51,16 +51,43 @@ export async function readFirewall(timeoutMs: number): Promise<Result<Firewall, 
     /permitted|permission denied|must be root/i.test(stderr),
   );
   if (refused !== undefined) return err(AS_ROOT);
-  if (nft.code !== 0 && nft.code !== 127) return err(failed("nft list ruleset", nft));
-  const listed = parseListing(nft.stdout);
-  if (!listed.ok) return err({ why: listed.error, hint: "run the check again" });
+  const listed = nft.code === 127 ? ok([]) : tablesIn("nft list chains", nft);
+  if (!listed.ok) return listed;
+  const tables: ListedTable[] = [];
+  for (const whole of await Promise.all(listed.value.map((one) => withRules(one, timeoutMs)))) {
+    if (!whole.ok) return whole;
+    tables.push(...whole.value);
+  }
   return ok({
-    nft: listed.value.flatMap(nftChainsOf),
+    nft: tables.flatMap(nftChainsOf),
     // A host without IPv6 may have no working ip6tables, so a failure counts as no rules.
     iptables: saved.flatMap(({ code, stdout }, i) =>
       code === 0 ? parseSaved(programs[i] ?? "", stdout) : [],
     ),
   });
+}
+
+/** No check reads their rules, and nft can take many seconds to print them (nft-outline.ts). */
+const OUR_TABLES = /^inet ironmesh(_guard|_guard_copy|_open_[0-9_]+)?$/;
+
+/** Lists a table again with its rules. Empty if the table was deleted meanwhile. */
+async function withRules(
+  table: ListedTable,
+  timeoutMs: number,
+): Promise<Result<readonly ListedTable[], NotChecked>> {
+  // nft parses its arguments as a script, so it cannot list a table with an unusual name.
+  if (OUR_TABLES.test(table.name) || !/^\w+ [A-Za-z_][\w./-]*$/.test(table.name))
+    return ok([table]);
+  const words = ["list", "table", ...table.name.split(" ")];
+  const ran = await runProgram(["nft", "-y", "-t", ...words], timeoutMs);
+  if (ran.stderr.includes("No such file or directory")) return ok([]);
+  return tablesIn(`nft ${words.join(" ")}`, ran);
+}
+
+function tablesIn(command: string, ran: Finished): Result<readonly ListedTable[], NotChecked> {
+  if (ran.code !== 0) return err(failed(command, ran));
+  const listed = parseListing(ran.stdout);
+  return listed.ok ? listed : err({ why: listed.error, hint: "run the check again" });
 }
 
 /**
