@@ -1,6 +1,9 @@
 // Tests sending and polling heartbeats on real UDP sockets.
 import { afterEach, expect, test } from "bun:test";
+import { spawnSync } from "node:child_process";
 import { createSocket } from "node:dgram";
+import { resolve } from "node:path";
+import { isSkipped, NEEDS_PRIVILEGES } from "../../../test/support/base/skip.ts";
 import { closeLeftBehind } from "../loop/leaked-fds.ts";
 import { Loop } from "../loop/loop.ts";
 import { HeartbeatSockets } from "./heartbeat-sockets.ts";
@@ -71,3 +74,20 @@ test("heartbeat sockets are closed when their thread dies", () => {
   const { descriptors } = loop;
   expect(closeLeftBehind({ descriptors, resources: { mappings: [], descriptors: [] } })).toBe(2);
 });
+
+const FIVE_AGENTS = `
+import { Loop } from ${JSON.stringify(resolve("agent/os/loop/loop.ts"))};
+import { HeartbeatSockets } from ${JSON.stringify(resolve("agent/os/udp/heartbeat-sockets.ts"))};
+const loop = new Loop();
+console.log(JSON.stringify([1, 2, 3, 4, 5].map(() => new HeartbeatSockets(loop).ports.ipv4)));
+process.exit(0);
+`;
+
+test.skipIf(isSkipped("heartbeat ports", NEEDS_PRIVILEGES))(
+  "heartbeats use an ephemeral port only if the fixed ones are taken",
+  () => {
+    const args = ["-n", process.execPath, "-e", FIVE_AGENTS];
+    const ports = JSON.parse(spawnSync("unshare", args, { encoding: "utf8" }).stdout);
+    expect(ports).toEqual([15_948, 15_949, 15_950, 15_951, expect.any(Number)]);
+  },
+);

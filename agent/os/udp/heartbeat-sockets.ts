@@ -1,6 +1,6 @@
 // UDP sockets for heartbeats (membership/heartbeats.ts). The loop does not watch them, so incoming
-// heartbeats wait in the kernel and cause no wake-up. The kernel chooses their ports. Both ends
-// send, so a stateful firewall passes each heartbeat as a reply to the other's.
+// heartbeats wait in the kernel and cause no wake-up. Both ends send, so a stateful firewall
+// passes each heartbeat as a reply to the other's.
 import { SOCKADDR_BYTES, writeSockaddr } from "../loop/address.ts";
 import {
   ARGUMENTS_AT,
@@ -22,6 +22,11 @@ import {
   SOL_SOCKET,
 } from "../sys/libc.ts";
 
+/**
+ * The ports to try, in order. They lie outside the ephemeral range, where an app may want a port
+ * later. An upgrade needs a second one. With 0, the kernel chooses.
+ */
+const PORTS = [15_948, 15_949, 15_950, 15_951, 0];
 const SOCKADDR_AT = ARGUMENTS_AT + 512;
 const TOKEN_BYTES = 16;
 /** Size of one send target: the token, then the sockaddr. */
@@ -64,16 +69,23 @@ export class HeartbeatSockets {
   /** `address`: the only address to bind, IPv4. Default: all addresses of both families. */
   constructor(loop: Loop, address?: string) {
     this.#loop = loop;
-    this.#ipv4 = this.#open(address ?? "0.0.0.0", 0);
+    this.#ipv4 = this.#openFirst(address ?? "0.0.0.0", PORTS);
     // Use the same port, because a neighbour may know this host by an address of the other family.
-    if (address === undefined)
-      this.#ipv6 = this.#open("::", this.ports.ipv4 ?? 0) ?? this.#open("::", 0);
+    if (address === undefined) this.#ipv6 = this.#openFirst("::", [this.ports.ipv4 ?? 0, 0]);
     this.#all = [this.#ipv4, this.#ipv6].filter((fd) => fd !== undefined);
   }
 
   get ports(): HeartbeatPorts {
     const portOf = (fd: number | undefined) => fd && localEnd(this.#loop, fd).port;
     return { ipv4: portOf(this.#ipv4), ipv6: portOf(this.#ipv6) };
+  }
+
+  #openFirst(address: string, ports: readonly number[]): number | undefined {
+    for (const port of ports) {
+      const fd = this.#open(address, port);
+      if (fd !== undefined) return fd;
+    }
+    return undefined;
   }
 
   #open(address: string, port: number): number | undefined {
