@@ -7,8 +7,29 @@
  */
 const SCORE_MAX = 2;
 
+/** A member is starved while its last STALLS stalls all ended within this time. */
+const STARVED_WITHIN_MS = 15_000;
+const STALLS = 4;
+
 export class Awareness {
   #score = 0;
+  /** When the latest stalls ended, oldest first. */
+  #stallsMs: readonly number[] = [];
+
+  /** Records a stall of this member that has just ended. */
+  stalled(nowMs: number): void {
+    this.adjust(1);
+    this.#stallsMs = [...this.#stallsMs, nowMs].slice(-STALLS);
+  }
+
+  /**
+   * True while this member stalls repeatedly. The score cannot show that, because each reply
+   * lowers it.
+   */
+  isStarved(nowMs: number): boolean {
+    const [first = 0] = this.#stallsMs;
+    return this.#stallsMs.length === STALLS && nowMs - first < STARVED_WITHIN_MS;
+  }
 
   get score(): number {
     return this.#score;

@@ -21,6 +21,8 @@ export interface FollowUpsDeps {
   probeIndirectly(member: Member): void;
   /** A local suspicion expired: neither this member nor its indirect probes got a reply. */
   onDead(member: Member): void;
+  /** A local suspicion ended without a result, because too few helpers replied. */
+  onUnconfirmed(member: Member): void;
 }
 
 /**
@@ -110,7 +112,8 @@ export class FollowUps {
 
   /** Starts a local suspicion of a member that is known as alive. Any reply ends it. */
   suspectLocally(member: Member): void {
-    const { table, nowMs, awakeMs, after, ping, probeIndirectly, onDead } = this.#deps;
+    const { table, nowMs, awakeMs, after, ping, probeIndirectly, onDead, onUnconfirmed } =
+      this.#deps;
     if (member.known?.status !== "alive" || this.#suspected.has(member)) return;
     this.#suspected.add(member);
     member.clearIndirectResults();
@@ -119,6 +122,7 @@ export class FollowUps {
     const decades = Math.max(0, Math.log10(table.size / DENSE_POOL_MAX));
     const suspicionMs = Math.min(SUSPICION_MAX_MS, factor * SUSPICION_MS_PER_DECADE * decades);
     let firstAwakeMs: number | undefined;
+    const conclude = (isDead: boolean): void => (isDead ? onDead : onUnconfirmed)(member);
     const step = (): void => {
       const atMs = awakeMs();
       firstAwakeMs ??= atMs;
@@ -128,7 +132,7 @@ export class FollowUps {
       const isDead = elapsedMs >= suspicionMs && member.isUnreachable && member.isMissedByOthers;
       if (isOver || isDead || (elapsedMs >= HELPERS_MAX_MS && !member.isMissedByOthers)) {
         this.#suspected.delete(member);
-        if (!isOver && isDead) onDead(member);
+        if (!isOver) conclude(isDead);
         return;
       }
       this.#deps.verify(member);

@@ -11,7 +11,10 @@ const rosterOf = (count: number): Roster =>
   );
 
 function tableOf(roster: Roster, tracksAll = false, name = "vm-0"): MemberTable {
-  const table = new MemberTable({ name, tracksAll }, new SeededRandom(1));
+  const table = new MemberTable(
+    { name, server: tracksAll ? name : undefined },
+    new SeededRandom(1),
+  );
   table.replace(roster);
   return table;
 }

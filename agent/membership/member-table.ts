@@ -29,12 +29,16 @@ const IDLE_SWEEPS_MAX = 8;
 
 export interface TableConfig {
   readonly name: string;
-  /** Tracks and initially probes every member, even in a large pool. A config server needs that. */
-  readonly tracksAll?: boolean;
+  /**
+   * The config server's member name. The server tracks and initially probes every member, even in a
+   * large pool. Every member initially probes the server, which rarely retries a silent one.
+   */
+  readonly server?: string | undefined;
 }
 
 export class MemberTable {
   readonly self: string;
+  readonly #server: string | undefined;
   readonly #tracksAll: boolean;
   readonly #members = new Map<string, Member>();
   readonly #random: Random;
@@ -56,9 +60,10 @@ export class MemberTable {
   /** Number of completed probe rounds. */
   round = 0;
 
-  constructor({ name, tracksAll = false }: TableConfig, random: Random) {
+  constructor({ name, server }: TableConfig, random: Random) {
     this.self = name;
-    this.#tracksAll = tracksAll;
+    this.#server = server;
+    this.#tracksAll = name === server;
     this.#random = random;
   }
 
@@ -68,6 +73,11 @@ export class MemberTable {
 
   get isSparse(): boolean {
     return this.size > DENSE_POOL_MAX && !this.#tracksAll;
+  }
+
+  /** True on a config server whose pool has one agent. */
+  get hasOnlyAgent(): boolean {
+    return this.#tracksAll && this.size === 1;
   }
 
   /**
@@ -122,13 +132,22 @@ export class MemberTable {
     for (const member of gone) this.#drop(member);
     this.#ring = [];
     if (this.isLarge) this.round ||= 1; // Initial probes replace the first round.
-    if (this.isSparse) return { gone, moved };
+    if (this.isSparse) this.#greetServer();
+    else this.#fillRing();
+    return { gone, moved };
+  }
+
+  #greetServer(): void {
+    const server = this.#server === undefined ? undefined : this.get(this.#server);
+    if (server !== undefined) this.#greetOnce(server);
+  }
+
+  #fillRing(): void {
     for (let step = 0; step < this.size; step++) {
       const member = this.#at(step);
       if (this.isLarge) this.#greetOnce(member);
     }
     this.#shuffle();
-    return { gone, moved };
   }
 
   /** Selects the near contacts of a sparse table again. Returns true if they changed. */

@@ -6,7 +6,8 @@
 // A probe only selects members to verify; only a verification marks a member down. If a member's
 // own timers fire late, it was itself stalled (stopped, starved), so its missed replies prove
 // nothing about others. A probe is then repeated, and a verification does not count the stalled
-// time.
+// time. A member that stalls repeatedly is starved. It sends fewer pings, because their cost would
+// starve it and its neighbours further.
 import type { Clock, Timer, Timers } from "../base/clock.ts";
 import type { Awareness } from "./awareness.ts";
 import { type Message, NONCE_BYTES } from "./codec.ts";
@@ -19,6 +20,8 @@ import type { Neighbours } from "./neighbours.ts";
 export const PROBE_EVERY_MS = 200;
 /** Probe interval while there is no news and neighbours monitor each other (neighbours.ts). */
 const CALM_EVERY_MS = 10_000;
+/** A config server's calm interval for a pool's only agent, which has no neighbour to monitor it. */
+const ONLY_AGENT_EVERY_MS = 1_000;
 /** Slack of the calm timer, so that it can share another wake-up. */
 const CALM_SLACK_MS = 1_000;
 /** The pool counts as calm this long after the last news. */
@@ -50,6 +53,8 @@ const VERIFY_STEP_MS = 125;
 const VERIFY_FACTOR_MAX = 2;
 /** A timer later than this means that this member was stalled. */
 const STALL_MS = 150;
+/** A starved member sends its pings this many times less often (Lifeguard's LHA-Probe). */
+const STARVED_FACTOR = 3;
 const PENDING_TTL_MS = 3_000;
 const PENDING_MAX = 8_192;
 const RELAYS_MAX = 256;
@@ -86,6 +91,7 @@ export interface ProberDeps {
   onSeen(member: Member): void;
   /** As in FollowUpsDeps. */
   onDead(member: Member): void;
+  onUnconfirmed(member: Member): void;
 }
 
 export class Prober {
@@ -115,6 +121,7 @@ export class Prober {
       pingByStream: (member) => this.#pingByStream(member),
       probeIndirectly: (member) => this.#probeIndirectly(member),
       onDead: deps.onDead,
+      onUnconfirmed: deps.onUnconfirmed,
     });
   }
 
@@ -141,10 +148,14 @@ export class Prober {
 
   /**
    * Handles missed heartbeats like a ping that was sent when the heartbeat was due and got no
-   * reply.
+   * reply. A starved member begins with a single ping, because its neighbours are often starved too.
    */
   missed(member: Member): void {
     if (member.isUnreachable) return;
+    if (this.#isStarved) {
+      this.#probe(member);
+      return;
+    }
     const nowMs = this.#now;
     member.probedMs = nowMs;
     this.verify(member, Math.max(nowMs - GRACE_MS, member.repliedMs + 1));
@@ -229,14 +240,16 @@ export class Prober {
     const greeted = table.takeUngreeted();
     for (const member of greeted) this.#probe(member);
     if (greeted.length === 0) this.#probeScheduledOr(silent);
+    const calmMs = table.hasOnlyAgent ? ONLY_AGENT_EVERY_MS : CALM_EVERY_MS;
     const everyMs =
       table.round === 0 || greeted.length > 0
         ? GREET_EVERY_MS
         : isCalm && silent === undefined
-          ? CALM_EVERY_MS
+          ? calmMs
           : PROBE_EVERY_MS;
-    const isResting = everyMs === CALM_EVERY_MS;
-    const timer = this.#after(everyMs, () => this.#probeNext(), isResting ? CALM_SLACK_MS : 0);
+    const isResting = everyMs === calmMs;
+    const afterMs = isResting || !this.#isStarved ? everyMs : STARVED_FACTOR * everyMs;
+    const timer = this.#after(afterMs, () => this.#probeNext(), isResting ? CALM_SLACK_MS : 0);
     this.#next = { timer, isCalm: isResting };
   }
 
@@ -294,8 +307,9 @@ export class Prober {
       one !== member && !one.isUnreachable && (isSparse ? !one.isGivenUp : one.hasReplied);
     const helpers = table.sample(INDIRECT_MEMBERS, suits);
     // A new member finds few helpers, because few have replied yet. It must still wait for a second
-    // witness.
-    const awaitsMore = helpers.length < INDIRECT_MEMBERS && table.awaitsReplies(member);
+    // witness. A sparse table always has more members than it found.
+    const awaitsMore =
+      helpers.length < INDIRECT_MEMBERS && (isSparse || table.awaitsReplies(member));
     member.setHelperCount(awaitsMore ? INDIRECT_MEMBERS : helpers.length);
     for (const helper of helpers) {
       const nonce = this.#nonceFor(member, { helper });
@@ -341,8 +355,9 @@ export class Prober {
       this.followUps.scheduleRetries(member);
       return;
     }
-    this.#ping(member);
-    if (step === 1) this.#pingByStream(member);
+    const stepsPerPing = this.#isStarved ? STARVED_FACTOR : 1;
+    if (step % stepsPerPing === 0) this.#ping(member);
+    if (step === stepsPerPing) this.#pingByStream(member);
     this.#after(VERIFY_STEP_MS, () => this.#verifyStep(member, since, step + 1));
   }
 
@@ -431,6 +446,10 @@ export class Prober {
     return this.#now - this.#stallEndMs < VERIFY_STEP_MS;
   }
 
+  get #isStarved(): boolean {
+    return this.#deps.awareness.isStarved(this.#now);
+  }
+
   get #now(): number {
     return this.#deps.clock.nowMs();
   }
@@ -441,7 +460,7 @@ export class Prober {
       if (this.#isStopped) return;
       const nowMs = this.#now;
       if (nowMs - dueMs > STALL_MS) {
-        if (nowMs - this.#stallEndMs > STALL_MS) this.#deps.awareness.adjust(1);
+        if (nowMs - this.#stallEndMs > STALL_MS) this.#deps.awareness.stalled(nowMs);
         // Timers run in due order, so the stall time that an earlier one counted is not counted
         // again.
         this.#stalledMs += nowMs - Math.max(dueMs, this.#stallEndMs);

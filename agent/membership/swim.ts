@@ -13,7 +13,7 @@
 //
 // A large pool (member-table.ts) differs in three ways: news does not speed up probes, exchanges
 // carry only bad news, and suspicions may stay local to the accuser (follow-ups.ts).
-import type { Clock, Random, Timers } from "../base/clock.ts";
+import type { Clock, Random, Timer, Timers } from "../base/clock.ts";
 import { Awareness } from "./awareness.ts";
 import { BroadcastQueue } from "./broadcast-queue.ts";
 import { type Claim, INCARNATION_MAX, overrides, type Status } from "./claim.ts";
@@ -71,6 +71,8 @@ const SUSPICION_FACTOR = 4;
  */
 const NEWS_FANOUT = 3;
 const NEWS_EVERY_MS = 50;
+/** Without a reachable member, the interval doubles up to this. A reply ends the backoff. */
+const NEWS_BACKOFF_MAX_MS = 30_000;
 /**
  * Interval of the full state exchange (push/pull) with one member, by stream. It repairs lost
  * datagrams and updates returning members.
@@ -105,7 +107,8 @@ export class Swim {
   #refutedMs = Number.NEGATIVE_INFINITY;
   #hasLeft = false;
   #isStopped = false;
-  #isNewsDue = false;
+  /** The next round of gossip, while news is queued. */
+  #news: { readonly timer: Timer; readonly afterMs: number } | undefined;
   /** Number of exchanges that got a response. */
   #exchanges = 0;
   /**
@@ -134,6 +137,10 @@ export class Swim {
       onSilent: (member) => this.#suspect(member),
       onSeen: (member) => this.#seen(member),
       onDead: (member) => this.#declareDead(member),
+      // In a small pool, all helpers may have died too.
+      onUnconfirmed: (member) => {
+        if (!this.#table.isLarge) this.#accuse(member);
+      },
     });
   }
 
@@ -379,6 +386,12 @@ export class Swim {
       this.#prober.followUps.suspectLocally(member);
       return;
     }
+    this.#accuse(member);
+  }
+
+  #accuse(member: Member): void {
+    const { known } = member;
+    if (known === undefined) return;
     const claim: Claim = {
       name: member.name,
       status: "suspect",
@@ -390,12 +403,15 @@ export class Swim {
 
   /**
    * Gossiping a suspicion detects a death a second sooner. But on starved hosts each false one
-   * makes all members verify, which starves them further.
+   * makes all members verify, which starves them further. A small pool can afford that, unless
+   * this member is starved itself.
    */
   get #keepsSuspicionsLocal(): boolean {
     const { isLarge, size } = this.#table;
-    const wasWrongLately = this.#deps.clock.nowMs() - this.#refutedMs < WARY_MS;
-    return size > DENSE_POOL_MAX || (isLarge && wasWrongLately);
+    const nowMs = this.#deps.clock.nowMs();
+    const wasWrongLately = nowMs - this.#refutedMs < WARY_MS;
+    const isStarved = this.#awareness.isStarved(nowMs);
+    return size > DENSE_POOL_MAX || ((isLarge || isStarved) && wasWrongLately);
   }
 
   #declareDead(member: Member): void {
@@ -407,6 +423,7 @@ export class Swim {
 
   #seen(member: Member): void {
     if (!this.#table.has(member)) return; // A verification may end after the member's removal.
+    if (this.#news !== undefined && !member.isUnreachable) this.#spreadSoon();
     this.#verifyReturn(member);
     this.#changed(member);
     this.#deps.onChange(member.view(this.#clock.poolMs));
@@ -504,21 +521,30 @@ export class Swim {
   #broadcast(claim: Claim): void {
     if (!this.#table.isLarge) this.#prober.hurry();
     this.#queue.add(claim);
-    if (this.#isNewsDue) return;
-    this.#isNewsDue = true;
-    this.#deps.timers.after(1, () => this.#spread());
+    this.#spreadSoon();
   }
 
-  #spread(): void {
-    this.#isNewsDue = this.#queue.size > 0 && !this.#isStopped;
-    if (!this.#isNewsDue) return;
+  #spreadSoon(): void {
+    if (this.#news !== undefined && this.#news.afterMs <= NEWS_EVERY_MS) return;
+    this.#news?.timer.cancel();
+    this.#spreadAfter(1);
+  }
+
+  #spreadAfter(afterMs: number): void {
+    this.#news = { afterMs, timer: this.#deps.timers.after(afterMs, () => this.#spread(afterMs)) };
+  }
+
+  #spread(waitedMs: number): void {
+    this.#news = undefined;
+    if (this.#queue.size === 0 || this.#isStopped) return;
     const message: Message = { is: "gossip", from: this.#table.self };
     const receivers = this.#table.sample(NEWS_FANOUT, (one) => !one.isUnreachable);
     for (const member of receivers) this.#send(member, message);
     // A packet to a claim's subject does not count as a transmission. Without another receiver,
     // that claim would stay in the queue forever.
     if (receivers.length === 1) this.#queue.forget((receivers[0] as Member).name);
-    this.#deps.timers.after(NEWS_EVERY_MS, () => this.#spread());
+    const backoffMs = receivers.length === 0 ? Math.min(2 * waitedMs, NEWS_BACKOFF_MAX_MS) : 0;
+    this.#spreadAfter(Math.max(NEWS_EVERY_MS, backoffMs));
   }
 
   #exchangeAfter(ms: number): void {

@@ -142,6 +142,22 @@ test("a new member does not mark a firewalled host down on one false report", ()
   expect(fooled).toEqual([]);
 });
 
+test("a sparse table with one live contact does not mark a host down on its report alone", () => {
+  const member = new LoneMember(1, 300);
+  member.clock.pass(20_000);
+  const by = member.pinged.at(-1) as string; // a distant contact
+  const name = listOf(300).find(
+    (one) => !member.pinged.includes(one.name) && !one.name.endsWith("7"),
+  )?.name as string;
+  member.liars.add(by);
+  member.firewalled.add(name);
+  for (const other of listOf(300))
+    if (other.name !== by)
+      member.receiveClaim({ name: other.name, status: "dead", incarnation: 0, by });
+  member.clock.pass(5_000);
+  expect(member.markedDown).not.toContain(name);
+});
+
 test("a pool that grows and shrinks past 32 and 256 members during rumours leaks no timers", () => {
   const member = new LoneMember(Number(process.env["SEED"] ?? 1), 3);
   const { swim, clock, random } = member;

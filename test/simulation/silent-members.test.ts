@@ -31,19 +31,22 @@ test.each([
   expect(pool.msUntil(isSeen, 30_000)).toBeLessThan(3_000);
 });
 
-test("a server dials few of 300 unresponsive members, and finds one that starts later", () => {
+test("a server dials few of 300 unresponsive members, and finds those that start later", () => {
   const config = { members: 301, seed: 1, loss: 0, delayMaxMs: 2, isUnsealed: true };
   const pool = new SimulatedPool({ ...config, server: "vm-0" });
-  const [server, sleeper] = [pool.nodes[0], pool.nodes[3]] as [SimulatedNode, SimulatedNode];
+  const server = pool.nodes[0] as SimulatedNode;
   for (const node of pool.nodes.slice(1)) node.crash();
   const dials = spyOn(server, "request");
   pool.clock.pass(30_000);
   expect(dials.mock.calls.length / 30).toBeWithin(1, 10);
   expect(server.markedDown.size).toBe(0);
-  sleeper.start();
-  const isSeen = (): boolean =>
-    server.views.some((one) => one.name === "vm-3" && one.rttMs !== undefined);
-  expect(pool.msUntil(isSeen, 200_000)).toBeLessThan(150_000);
+  for (const sleeper of pool.nodes.slice(3, 8)) {
+    sleeper.start();
+    const isSeen = (): boolean =>
+      server.views.some((one) => one.name === sleeper.name && one.rttMs !== undefined);
+    expect(pool.msUntil(isSeen, 3_000)).toBeLessThan(3_000);
+    sleeper.crash();
+  }
 });
 
 test("two halves of a long partition reconverge within 3 s", () => {
@@ -81,6 +84,7 @@ test("with 10,000 members, declaring a recently returned host dead is delayed by
       for (const third of ["vm-1", "vm-2"]) one.recordIndirectResult(third, false);
     },
     onDead: (one) => dead.push(one),
+    onUnconfirmed() {},
   }).suspectLocally(member);
   clock.pass(4_000);
   expect(dead).toEqual([]);
@@ -100,4 +104,40 @@ test("a pool of two is quiet again after one member was suspected", () => {
   const before = pool.datagrams;
   pool.clock.pass(30_000);
   expect((pool.datagrams - before) / 30).toBeLessThan(1);
+});
+
+test("an isolated member backs off from gossiping", () => {
+  const pool = poolOf(34);
+  pool.clock.pass(3_000);
+  for (const { name } of pool.nodes.slice(1)) pool.cuts.add(`vm-0>${name}`).add(`${name}>vm-0`);
+  pool.clock.pass(40_000);
+  pool.nodes[0]?.swim?.leave(); // news without a receiver
+  pool.clock.pass(10_000);
+  const rounds = spyOn(MemberTable.prototype, "sample");
+  pool.clock.pass(10_000);
+  const ofGossip = rounds.mock.calls.filter(([count]) => count === 3).length;
+  rounds.mockRestore();
+  expect(ofGossip).toBeLessThan(50);
+});
+
+test("a server detects the death of its only agent within 3 s", () => {
+  const pool = new SimulatedPool({ members: 2, seed: 1, loss: 0, delayMaxMs: 2, server: "vm-0" });
+  const [server, agent] = pool.nodes as [SimulatedNode, SimulatedNode];
+  pool.clock.pass(32_000);
+  agent.crash();
+  expect(pool.msUntil(() => server.markedDown.size === 1, 20_000)).toBeLessThan(3_000);
+});
+
+test("starved members of a small pool send little, and the last one declares the others dead", () => {
+  const pool = poolOf(12);
+  const [last, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
+  pool.clock.pass(5_000);
+  for (const node of pool.nodes) node.starve(700, 600);
+  pool.clock.pass(10_000);
+  const [before, dials] = [pool.datagrams, spyOn(last, "request")];
+  pool.clock.pass(20_000);
+  expect((pool.datagrams - before) / 20 / pool.nodes.length).toBeLessThan(20);
+  expect(dials.mock.calls.length).toBeLessThan(8);
+  for (const node of others) node.crash();
+  expect(pool.msUntil(() => pool.disagreement() === undefined, 120_000)).toBeLessThan(120_000);
 });

@@ -5,7 +5,7 @@ import type { GossipNet } from "../../agent/membership/gossip-net.ts";
 import { HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "../../agent/membership/heartbeats.ts";
 import { KEY_BYTES, Keyring, SEAL_BYTES } from "../../agent/membership/keyring.ts";
 import type { MemberView } from "../../agent/membership/member.ts";
-import type { HeartbeatEndpoint } from "../../agent/membership/neighbours.ts";
+import { type HeartbeatEndpoint, WATCHED_BY_OTHERS } from "../../agent/membership/neighbours.ts";
 import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
 import { Swim } from "../../agent/membership/swim.ts";
 import { VirtualClock } from "../support/base/virtual-clock.ts";
@@ -191,7 +191,8 @@ export class SimulatedNode implements GossipNet {
 
   /** Undefined for an earlier version without heartbeats. */
   #startHeartbeats(): HeartbeatEndpoint | undefined {
-    const { oldVersionEvery } = this.#pool.config;
+    const { oldVersionEvery, server } = this.#pool.config;
+    if (this.name === server) return WATCHED_BY_OTHERS;
     if (oldVersionEvery !== undefined && this.address.port % oldVersionEvery === 0)
       return undefined;
     const { clock, timers } = this.#time;
@@ -231,7 +232,7 @@ export class SimulatedNode implements GossipNet {
     return {
       portFor: () => this.address.port,
       update: (next: HeartbeatPlan) => heartbeats.update(next),
-      isNeighbour: () => true,
+      isNeighbour: (name) => name !== server,
     };
   }
 
@@ -251,7 +252,7 @@ export class SimulatedNode implements GossipNet {
     this.markedDown.clear();
     this.isUp = true;
     this.swim = new Swim(
-      { name: this.name, tracksAll: this.name === this.#pool.config.server },
+      { name: this.name, server: this.#pool.config.server },
       {
         ...this.#time,
         heartbeats: this.#startHeartbeats(),

@@ -73,7 +73,7 @@ export class GossipSession {
     this.#config = config;
     this.#deps = deps;
     this.#swim = new Swim(
-      { name: config.name, tracksAll: config.name === SERVER_MEMBER },
+      { name: config.name, server: SERVER_MEMBER },
       {
         ...deps,
         randomBytes,
