@@ -18,6 +18,7 @@ import {
   checkOwner,
   ownerText,
   type RedirectInput,
+  type RedirectWorkload,
   refuseAppPort,
 } from "./plan/input.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
@@ -41,6 +42,7 @@ export interface RedirectSettings {
   readonly resolvers: readonly string[];
   readonly hasIpv6: boolean;
   readonly exclusions: RedirectInput["exclusions"];
+  readonly defaultDenyPorts?: RedirectInput["defaultDenyPorts"];
   readonly sshPorts: readonly number[];
   /** Path of the command pipe of the guard's owner process. */
   readonly guardPipe: string;
@@ -171,7 +173,9 @@ export function redirectInputOf(
  */
 export function endpointPairsOf(
   snapshot: Snapshot,
-  workloads: RedirectInput["workloads"],
+  workloads: readonly Pick<RedirectWorkload, "openPorts">[] = snapshot.workloads.map(({ ports }) =>
+    portsOf(ports),
+  ),
 ): readonly AddressPort[] {
   // This host's own ports are redirected on any address. A port that may be open while the agent is
   // down must not be listed with those that never are.

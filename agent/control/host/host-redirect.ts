@@ -77,6 +77,7 @@ export class HostRedirect {
         meshPort: MESH_PORT,
         dnsPort: DNS_PORT,
         exclusions: { uids: excludeUids, cidrs: excludeCidrs, ports: excludePorts },
+        defaultDenyPorts: options.defaultDenyPorts,
         sshPorts: [22],
         guardPipe: guardPipe(options.stateDir),
       },
@@ -149,7 +150,7 @@ export class HostRedirect {
     this.#keepClosed();
   }
 
-  /** Existing rules stay, because they also capture the endpoints that `#closed` lacks. */
+  /** Existing rules stay, because `#closed` would reset open connections to PERMISSIVE ports. */
   #keepClosed(): void {
     const { timers, log } = this.#deps;
     if (this.#closed === undefined) return;
