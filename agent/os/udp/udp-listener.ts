@@ -5,7 +5,8 @@
 //
 // In an upgrade two processes have the same socket, and each would give a flow its own source port.
 // Only the holder of the socket's record lock (lockf(3)) therefore reads. The lock belongs to a
-// process, and ends when that stops reading or dies.
+// process, and ends when that stops reading or dies. It also ends when the process closes any copy
+// of the descriptor, as the runtime does when it starts the successor. So the reader renews it.
 import type { DirectDatagram, ReplySender } from "../../base/net/datagrams.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -48,6 +49,8 @@ const F_ULOCK = 0;
 const F_TLOCK = 2;
 /** Retry interval while another process reads a socket that has traffic. */
 const LOCK_RETRY_MS = 2;
+/** Much shorter than the start of a successor. */
+const LOCK_RENEW_MS = 10;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
 export interface UdpAcceptor {
@@ -61,7 +64,8 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   readonly #acceptor: UdpAcceptor;
   readonly #halves: Uint16Array;
   #state: "reads" | "rests" | "closed" = "reads";
-  #lock: "none" | "awaited" | "held" = "none";
+  #renewLockAtMs = 0;
+  #awaitsLock = false;
   readonly start = RECEIVE_AT;
   end = RECEIVE_AT;
 
@@ -119,7 +123,8 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   }
 
   onReady(): void {
-    if (this.#state !== "reads" || (this.#lock !== "held" && !this.#tryLock())) return;
+    if (this.#state !== "reads") return;
+    if (this.#loop.nowMs() >= this.#renewLockAtMs && !this.#tryLock()) return;
     for (let reads = 0; reads < READS_MAX; reads++) {
       if (this.#state !== "reads") return;
       const count = this.#receive();
@@ -137,15 +142,16 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
 
   /** Any error but a conflict counts as success, because datagrams must flow without locks too. */
   #tryLock(): boolean {
-    if (this.#lock === "awaited") return false;
+    if (this.#awaitsLock) return false;
     const loop = this.#loop;
     const isTaken = loop.libc.lockf(this.fd, F_TLOCK, 0) !== 0 && loop.errno() === EAGAIN;
-    this.#lock = isTaken ? "awaited" : "held";
+    this.#awaitsLock = isTaken;
     if (isTaken)
       loop.wheel.after(LOCK_RETRY_MS, () => {
-        this.#lock = "none";
+        this.#awaitsLock = false;
         this.onReady();
       });
+    else this.#renewLockAtMs = loop.nowMs() + LOCK_RENEW_MS;
     return !isTaken;
   }
 
