@@ -1,6 +1,6 @@
 // Tests releasing the descriptors and mappings of a dead data thread.
 import { expect, test } from "bun:test";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, readlinkSync } from "node:fs";
 import { connect } from "node:net";
 import { freePort } from "../../../test/support/base/free-port.ts";
 import { snapshot, workload } from "../../../test/support/mesh/mesh-fixture.ts";
@@ -98,8 +98,8 @@ test("a dead thread's listeners are closed, its queued connections reset and its
     readFileSync("/proc/self/maps", "utf8")
       .split("\n")
       .filter((line) => resources.mappings.some(({ at }) => Number.parseInt(line, 16) === at));
-  const loopFds = [descriptors.epoll, descriptors.ring].filter((fd) => fd !== undefined);
-  const openLoopFds = (): number[] => loopFds.filter((fd) => existsSync(`/proc/self/fd/${fd}`));
+  const linkOf = (fd: number): string => readlinkSync(`/proc/self/fd/${fd}`);
+  const hasRing = (): boolean => existsSync(`/proc/self/fd/${descriptors.ring}`);
   await die();
   expect([listens(ports[0]), listens(ports[2])]).toEqual([true, true]);
   const client = connect(ports[0], "127.0.0.1");
@@ -109,9 +109,12 @@ test("a dead thread's listeners are closed, its queued connections reset and its
   );
   const mapped = mappings();
   expect(mapped).not.toEqual([]);
-  expect(openLoopFds()).toEqual(loopFds);
+  expect(linkOf(descriptors.epoll)).toBe("anon_inode:[eventpoll]");
+  expect(hasRing()).toBe(descriptors.ring !== undefined);
   expect(closeLeftBehind(left)).toBe(4);
-  expect(openLoopFds()).toEqual([]);
+  expect(hasRing()).toBe(false);
+  // A placeholder keeps the number from a new thread's epoll set.
+  expect(linkOf(descriptors.epoll)).toStartWith("socket:");
   expect(mappings().filter((line) => mapped.includes(line))).toEqual([]);
   expect(await ended).toBe("ECONNRESET");
   expect([listens(ports[0]), listens(ports[2])]).toEqual([false, false]);

@@ -5,12 +5,14 @@
 import { readFileSync, readlinkSync } from "node:fs";
 import { type Arena, mapArena, releaseThreadResources, type ThreadResources } from "../sys/ffi.ts";
 import {
+  AF_UNIX,
   type Libc,
   openLibc,
   SHUT_RD,
   SHUT_RDWR,
   SO_LINGER,
   SOCK_DGRAM,
+  SOCK_FLAGS,
   SOL_SOCKET,
 } from "../sys/libc.ts";
 
@@ -40,8 +42,26 @@ export function closeLeftBehind({ descriptors, resources }: LeftBehind): number 
   return closed;
 }
 
-function closeSockets({ epoll, ring }: LoopDescriptors): number {
+/**
+ * Other threads may still add sockets to the dead thread's epoll set, by its number (Loop.holdFor).
+ * That must fail, and must not reach a new thread's set. So a placeholder keeps the number for a
+ * while. Returns the set's new number, or the old one if the process is out of descriptors.
+ */
+function moveEpoll(libc: Libc, epoll: number): number {
+  const placeholder = libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_FLAGS, 0);
+  if (placeholder < 0) return epoll;
+  const moved = libc.fcntl(epoll, F_DUPFD_CLOEXEC, 0);
+  if (moved >= 0) {
+    libc.dup3(placeholder, epoll, O_CLOEXEC);
+    setTimeout(() => libc.close(epoll), NUMBER_RESERVED_MS).unref();
+  }
+  libc.close(placeholder);
+  return moved < 0 ? epoll : moved;
+}
+
+function closeSockets({ epoll: known, ring }: LoopDescriptors): number {
   const libc = openLibc();
+  const epoll = moveEpoll(libc, known);
   memory ??= mapArena(4_096);
   memory.words.set([1, 0]); // SO_LINGER with a zero timeout: close() sends a reset
   let closed = 0;
@@ -60,6 +80,10 @@ function closeSockets({ epoll, ring }: LoopDescriptors): number {
   return closed;
 }
 
+/** Much longer than a transfer between threads can take. */
+const NUMBER_RESERVED_MS = 60_000;
+const F_DUPFD_CLOEXEC = 1_030;
+const O_CLOEXEC = 0o2_000_000;
 const SO_TYPE = 3;
 const VALUE_AT = 64;
 const TARGET = /^tfd: +(\d+) /gm;

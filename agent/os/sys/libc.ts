@@ -16,6 +16,7 @@ const open = () =>
     sendmsg: "i32 i32 at i32",
     recvmsg: "i32 i32 at i32",
     fcntl: "i32 i32 i32 i32",
+    dup3: "i32 i32 i32 i32",
     lockf: "i32 i32 i32 word",
     open: "i32 at i32",
     close: "i32 i32",
