@@ -26,7 +26,8 @@ function anchorsOf(page: string): string[] {
 function exists(target: string): boolean {
   const [path = "", anchor] = target.split("#");
   if (anchor !== undefined) return FILES.includes(path) && anchorsOf(path).includes(anchor);
-  return FILES.some((file) => file === path || file.startsWith(join(path, "/")));
+  const folder = join(path, "/");
+  return FILES.some((file) => file === path || file.startsWith(folder));
 }
 
 /** The targets of a page's links and images, from the repository's root. Omits URLs. */
