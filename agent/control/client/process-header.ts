@@ -1,10 +1,9 @@
 // Identifies this agent process to the config server. See PROCESS_HEADER.
-import { randomUUID } from "node:crypto";
 import { PROCESS_HEADER } from "../../api/session/session.ts";
 
 let id: string | undefined;
 
 export function processHeader(): Readonly<Record<string, string>> {
-  id ??= randomUUID();
+  id ??= crypto.randomUUID();
   return { [PROCESS_HEADER]: id };
 }

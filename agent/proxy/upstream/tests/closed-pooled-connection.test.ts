@@ -79,16 +79,17 @@ describe.each([false, true])("with io_uring: %p", (usesUring) => {
   );
 
   // A batch delays the agent's write until the app has handled the same iteration's accept.
-  test.skipIf(loop.batch === undefined).each([false, true])(
-    "a POST runs once if the app ends a new connection before it arrives, by a reset: %p",
-    async (resets) => {
-      const { seen } = await pooled(undefined, (fd) => {
-        if (resets) setResetOnClose(loop, fd);
-        loop.libc.close(fd);
-      });
-      expect([seen.requests, seen.streams.length]).toEqual([1, 2]);
-    },
-  );
+  if (loop.batch !== undefined)
+    test.each([false, true])(
+      "a POST runs once if the app ends a new connection before it arrives, by a reset: %p",
+      async (resets) => {
+        const { seen } = await pooled(undefined, (fd) => {
+          if (resets) setResetOnClose(loop, fd);
+          loop.libc.close(fd);
+        });
+        expect([seen.requests, seen.streams.length]).toEqual([1, 2]);
+      },
+    );
 
   test.each(["close", "reset"] as const)(
     "a POST that the app read before its %s is not resent",
