@@ -1,5 +1,8 @@
 // Tests the Nomad source against responses that a real Nomad does not give on demand.
 import { expect, test } from "bun:test";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
@@ -20,17 +23,15 @@ const RESPONSES: Readonly<Record<string, unknown>> = {
 };
 
 test("an allocation that Nomad fails to return blocks no other one, and is named", async () => {
-  using server = Bun.serve({
-    hostname: "127.0.0.1",
-    port: 0,
-    fetch({ url }) {
-      const body = RESPONSES[new URL(url).pathname];
-      return body === undefined ? new Response("", { status: 500 }) : Response.json(body);
-    },
+  const server = createServer(({ url = "" }, response) => {
+    const body = RESPONSES[new URL(url, "http://nomad").pathname];
+    response.writeHead(body === undefined ? 500 : 200).end(JSON.stringify(body));
   });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const { port } = server.address() as AddressInfo;
   const clock = new VirtualClock();
   const source = new NomadSource(
-    { name: "nomad", namespace: undefined, addresses: [server.url.origin] },
+    { name: "nomad", namespace: undefined, addresses: [`http://127.0.0.1:${port}`] },
     { clock, timers: clock, random: new SeededRandom(1), log: SILENT_LOG },
   );
   const empty: Part = { services: [], tasks: [], notes: [] };
@@ -42,6 +43,7 @@ test("an allocation that Nomad fails to return blocks no other one, and is named
       .catch(reject);
   });
   stop.abort();
+  server.close();
   expect(tasks.map(({ id }) => id)).toEqual([GOOD as string]);
   expect(notes).toEqual([expect.stringContaining(`allocation ${BAD} could not be read`)]);
 });
