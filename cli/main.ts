@@ -111,40 +111,42 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
   ).run(verb);
 }
 
-const args = process.argv.slice(2);
-const hidden = withoutToken(args);
-if (hidden !== undefined) {
-  // Do this first: while the token is among the arguments, every user of the host can read it.
-  const { restartWith } = await import("../agent/os/process/restart.ts");
-  restartWith(hidden.args, { name: TOKEN_MEMFD_NAME, text: hidden.token });
+try {
+  await end(await main(process.argv.slice(2)));
+} catch (error) {
+  const { reportFailure } = await import("./run.ts");
+  await end(await reportFailure(error, processTerminal()));
 }
-const [first, ...rest] = args;
-const isInfoOnly = ["--help", "-h", "--check-config"].some((arg) => rest.includes(arg));
-if (first === "agent" && !isInfoOnly) await startAgent(rest);
-else {
+
+/** Returns the exit code. */
+async function main(args: string[]): Promise<number> {
+  const hidden = withoutToken(args);
+  if (hidden !== undefined) {
+    // Do this first: while the token is among the arguments, every user of the host can read it.
+    const { restartWith } = await import("../agent/os/process/restart.ts");
+    restartWith(hidden.args, { name: TOKEN_MEMFD_NAME, text: hidden.token });
+  }
+  const [first, ...rest] = args;
+  const isInfoOnly = ["--help", "-h", "--check-config"].some((arg) => rest.includes(arg));
+  if (first === "agent" && !isInfoOnly) return startAgent(rest);
   if (first === "server" && !isInfoOnly)
     (await import("../agent/os/process/runtime-options.ts")).useServerRuntimeOptions();
   const { runCli } = await import("./run.ts");
-  await end(await runCli(args, processTerminal(), PROGRAMS));
+  return runCli(args, processTerminal(), PROGRAMS);
 }
 
 /**
  * Bypasses commander and all CLI packages, because every millisecond from exec to the first request
  * counts.
  */
-async function startAgent(options: readonly string[]): Promise<void> {
-  try {
-    const { useRuntimeOptions } = await import("../agent/os/process/runtime-options.ts");
-    useRuntimeOptions();
-    const { prepareThread } = await import("../agent/os/sys/thread.ts");
-    prepareThread();
-    const { parseAgentOptions } = await import("./options/agent-options.ts");
-    await PROGRAMS.agent(parseAgentOptions(options));
-    await end(0);
-  } catch (error) {
-    const { reportFailure } = await import("./run.ts");
-    await end(await reportFailure(error, processTerminal()));
-  }
+async function startAgent(options: readonly string[]): Promise<number> {
+  const { useRuntimeOptions } = await import("../agent/os/process/runtime-options.ts");
+  useRuntimeOptions();
+  const { prepareThread } = await import("../agent/os/sys/thread.ts");
+  prepareThread();
+  const { parseAgentOptions } = await import("./options/agent-options.ts");
+  await PROGRAMS.agent(parseAgentOptions(options));
+  return 0;
 }
 
 /** Exits regardless of leftover threads or sockets, but only after the output has been flushed. */

@@ -15,6 +15,7 @@ import type { GatewayFacts } from "./reading/gateways.ts";
 import type { HostFacts, KernelFacts } from "./reading/host.ts";
 import type { NamesFacts } from "./reading/names.ts";
 import type { Process } from "./reading/processes.ts";
+import type { SelinuxFacts } from "./reading/selinux.ts";
 import type { ServerFacts } from "./reading/server.ts";
 import type { Listening } from "./reading/sockets.ts";
 import type { Unit } from "./reading/units.ts";
@@ -40,6 +41,8 @@ export interface Facts {
   readonly options: AgentOptions;
   readonly host: HostFacts;
   readonly kernel: KernelFacts;
+  /** Absent if SELinux is disabled. */
+  readonly selinux?: SelinuxFacts | undefined;
   /** Absent if not probed, because this user is not root or the host has no redirect. */
   readonly gaps?: Probed<readonly KernelGap[]> | undefined;
   readonly processes: readonly Process[];

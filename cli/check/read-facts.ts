@@ -32,6 +32,7 @@ import {
 } from "./reading/names.ts";
 import { openFilesMaxOf, type Process, readProcesses } from "./reading/processes.ts";
 import { findSavedRules } from "./reading/saved-firewall.ts";
+import { readSelinux } from "./reading/selinux.ts";
 import { readServer, type ServerFacts } from "./reading/server.ts";
 import { listenersAt, readListening } from "./reading/sockets.ts";
 import { readUnits } from "./reading/units.ts";
@@ -70,6 +71,7 @@ export async function readFacts(
     (agent !== undefined || existsSync(join(options.stateDir, "snapshot")));
   const isProbed = isRoot() && options.redirect !== "none";
   const gaps = isProbed ? asRoot(() => programs.kernelGaps(options)) : undefined;
+  const selinux = readSelinux(status?.pid, LOCAL_TIMEOUT_MS);
   const [servers, names, firewall, units, callers, gateways, redirect, dryRun] = await Promise.all([
     readServers(known, token, nowMs),
     readNames(options, agent, programs.refuseHost),
@@ -89,6 +91,7 @@ export async function readFacts(
     options,
     host: readHost(options.stateDir, status?.pid),
     kernel: readKernel(),
+    selinux: await selinux,
     gaps: await gaps,
     processes,
     sockets: readListening(agentFirst(processes, status?.pid)),

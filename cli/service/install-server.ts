@@ -3,7 +3,7 @@
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { basename } from "node:path";
 import { CommandFailure } from "../base/failure.ts";
-import { installExecutable, installFile, refuseSources, writeMissing } from "./install.ts";
+import { installExecutable, installFile, refuseSelfInstall, writeMissing } from "./install.ts";
 import { isRoot, isSystemdHost, run, runOrFail } from "./system.ts";
 import {
   SERVER_CONFIG,
@@ -48,7 +48,7 @@ function preflight(lines: readonly string[]): void {
         ? "run `meshctl server` with this machine's service manager"
         : "sudo meshctl server install",
     );
-  const refusal = refuseSources("run `meshctl server` yourself");
+  const refusal = refuseSelfInstall("run `meshctl server` yourself");
   if (refusal !== undefined) throw refusal;
   const isOther =
     existsSync(SERVER_CONFIG) && readFileSync(SERVER_CONFIG, "utf8") !== configText(lines);

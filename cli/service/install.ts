@@ -4,6 +4,7 @@ import { existsSync, mkdirSync, realpathSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { copyAtomicSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { CommandFailure } from "../base/failure.ts";
+import { selinuxMode } from "../host/selinux.ts";
 import { isPackaged, isPackagedFile } from "./packaged.ts";
 import { isRoot, isSystemdHost, restartResolved, runOrFail, usesNssResolve } from "./system.ts";
 import {
@@ -30,10 +31,15 @@ const AGAIN = "fix the cause, then join with the same token: it was not used";
 const START = `fix the cause, then run: systemctl enable --now ${REDIRECT_UNIT} ${AGENT_UNIT}; the host has joined, and needs no new token`;
 
 /**
- * Returns a failure when running from source, or undefined for the built executable, which can be
- * copied.
+ * Returns a failure if this program cannot install itself as a service. The sources cannot be
+ * copied, and only the packages have the SELinux module.
  */
-export function refuseSources(instead: string): CommandFailure | undefined {
+export function refuseSelfInstall(instead: string): CommandFailure | undefined {
+  if (selinuxMode() === "enforcing" && !isPackaged())
+    return new CommandFailure(
+      "SELinux is enforcing, and only the Ironmesh packages have the policy module",
+      "install the .rpm or the .deb, then run the same command with /usr/bin/meshctl",
+    );
   const [, script = ""] = process.argv;
   if (script.startsWith("/$bunfs/")) return undefined;
   return new CommandFailure(
@@ -47,7 +53,7 @@ export function refuseSources(instead: string): CommandFailure | undefined {
  * undefined.
  */
 export function refuseInstall(): CommandFailure | undefined {
-  const refusal = refuseSources("join with --no-service and run the agent yourself");
+  const refusal = refuseSelfInstall("join with --no-service and run the agent yourself");
   if (refusal !== undefined) return refusal;
   const directories = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
   const has = (name: string): boolean => directories.some((d) => existsSync(`${d}/${name}`));
@@ -82,7 +88,7 @@ export function installService(): void {
  * during boot.
  */
 export function installJoinUnit(): void {
-  const refusal = refuseSources("run `meshctl join --wait` from a unit of your own");
+  const refusal = refuseSelfInstall("run `meshctl join --wait` from a unit of your own");
   if (refusal !== undefined) throw refusal;
   if (!isRoot())
     throw new CommandFailure("only root can install units", "sudo meshctl join --at-boot");

@@ -26,7 +26,7 @@ afterAll(() => rmSync(root, { recursive: true }));
 
 test("the files embedded in the executable match systemd/", () => {
   const carried = [...AGENT_FILES, ...SERVER_FILES];
-  // The packages/ folder is only for the build.
+  // The folders are only for the packages.
   const files = readdirSync("systemd", { withFileTypes: true }).filter((entry) => entry.isFile());
   expect(carried.map(({ source }) => source).sort()).toEqual(files.map(({ name }) => name).sort());
   for (const { source, text } of carried) expect(text).toBe(textOf(source));
@@ -65,6 +65,20 @@ test("only the units of the agent's user start the build that this user has pinn
   expect(pinned.map(({ source }) => source).sort()).toEqual(
     ["agent", "redirect", "undo"].map((name) => `ironmesh-${name}.service`),
   );
+});
+
+test("each packaged unit with a user of ours selects an SELinux domain that the module defines", () => {
+  const module = textOf("selinux/ironmesh.cil");
+  const domains = PACKAGED_FILES.flatMap(({ source, text }) => {
+    const domain = /^SELinuxContext=-system_u:system_r:(\w+):s0$/m.exec(text)?.[1];
+    return domain !== undefined && module.includes(`(type ${domain})`) ? `${source} ${domain}` : [];
+  });
+  expect(domains.sort()).toEqual([
+    "ironmesh-agent.service ironmesh_agent_t",
+    "ironmesh-redirect.service ironmesh_agent_t",
+    "ironmesh-server.service ironmesh_server_t",
+    "ironmesh-undo.service ironmesh_agent_t",
+  ]);
 });
 
 test("the Ansible roles install the same files as join and server install", () => {

@@ -131,6 +131,20 @@ const withLauncher = ({ text }: UnitFile): string =>
     ? text.replace(`ExecStart=${EXECUTABLE} `, `ExecStart=${LAUNCHER} `)
     : text;
 
+/** A package's copy of systemd/selinux/ironmesh.cil. */
+export const SELINUX_MODULE = "/usr/share/selinux/packages/ironmesh.cil";
+export const AGENT_DOMAIN = "ironmesh_agent_t";
+
+/**
+ * Selects the SELinux domain by the unit's user, because the agent and the server are one
+ * executable. systemd ignores the setting on a host without SELinux.
+ */
+const withDomain = (text: string): string =>
+  text.replace(/^User=(.*)\n/m, (line, user) => {
+    const domain = user === SERVER_USER ? "ironmesh_server_t" : AGENT_DOMAIN;
+    return `${line}SELinuxContext=-system_u:system_r:${domain}:s0\n`;
+  });
+
 /**
  * The files that a package installs besides /usr/bin/meshctl. Host-wide settings are left to
  * `join`.
@@ -140,7 +154,7 @@ export const PACKAGED_FILES: readonly UnitFile[] = [...AGENT_FILES, ...SERVER_FI
   .map((file) => ({
     ...file,
     path: packagedPath(file.path),
-    text: withLauncher(file).replaceAll("/usr/local/bin", "/usr/bin"),
+    text: withDomain(withLauncher(file)).replaceAll("/usr/local/bin", "/usr/bin"),
   }));
 
 /** Only comments, so that every default is the agent's own. */

@@ -8,6 +8,10 @@ libexec=/usr/libexec/ironmesh
 hold=/etc/ironmesh/hold-upgrades
 # `meshctl join` writes these on members only.
 settings="/etc/sysctl.d/ironmesh-agent.conf /etc/systemd/resolved.conf.d/ironmesh.conf"
+# The SELinux policy module, a copy of its installed version, and the paths that it labels.
+module=/usr/share/selinux/packages/ironmesh.cil
+installed_module=$libexec/installed.cil
+labeled="/usr/bin/meshctl $libexec /etc/ironmesh $state /var/log/ironmesh-agent"
 
 notice() { echo "ironmesh: $*" >&2; }
 is_active() { systemctl --quiet is-active "$1"; }
@@ -35,6 +39,7 @@ before_install() {
 after_install() {
   [ -e "$config" ] || install -D -m 644 /usr/share/ironmesh/agent.conf "$config"
   keep_build
+  install_module
   take_over_copies
   if command -v systemd-sysusers >/dev/null; then
     systemd-sysusers ironmesh-agent.conf ironmesh-server.conf
@@ -60,11 +65,45 @@ keep_build() {
     ln -f /usr/bin/meshctl "$kept/new" 2>/dev/null || install -m 755 /usr/bin/meshctl "$kept/new"
     sync "$kept/new"
     mv -fT "$kept/new" "$kept/meshctl"
-    ! command -v restorecon >/dev/null || restorecon -R "$kept" || :
   fi
   ln -sfn "$kept" "$libexec/installed.new"
   mv -fT "$libexec/installed.new" "$libexec/installed"
 }
+
+# The configuration counts too, because an image build has no running SELinux.
+uses_selinux() {
+  command -v semodule >/dev/null &&
+    { selinuxenabled || grep -Eqs '^SELINUX=(enforcing|permissive)' /etc/selinux/config; }
+}
+has_module() { semodule --list-modules=full | grep -q '^200 ironmesh '; }
+
+# Priority 200 is the convention for packages. An admin's own module, at 400, overrides it.
+change_modules() {
+  if is_booted; then semodule --priority 200 "$@"; else semodule --noreload --priority 200 "$@"; fi
+}
+
+# A rebuild of the policy is slow, so an unchanged module is not installed again.
+install_module() {
+  uses_selinux || return 0
+  if ! cmp -s "$module" "$installed_module" || ! has_module; then
+    if change_modules --install "$module"; then
+      cp "$module" "$installed_module"
+    else
+      notice "cannot install the SELinux module. Fix the error above, then reinstall the package"
+    fi
+  fi
+  relabel
+}
+
+remove_module() {
+  rm -f "$installed_module"
+  uses_selinux && has_module || return 0
+  change_modules --remove ironmesh ||
+    notice "cannot remove the SELinux module. Fix the error above, then run: semodule -X 200 -r ironmesh"
+  relabel
+}
+
+relabel() { restorecon -RFi $labeled || notice "cannot set SELinux labels. Run: restorecon -RFi $labeled"; }
 
 # The agent's user writes these links. Root reads only their text, and never follows them.
 linked_build() {
@@ -163,6 +202,7 @@ before_removal() {
 }
 
 after_removal() {
+  remove_module
   rmdir "$libexec" 2>/dev/null || : # rpm owns no directories here
   [ "$(readlink /usr/local/bin/meshctl)" != /usr/bin/meshctl ] || rm -f /usr/local/bin/meshctl
   for file in $settings; do [ ! -e "$file" ] || mv -f "$file" "$file.removed"; done

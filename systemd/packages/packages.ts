@@ -16,7 +16,12 @@ import { dirname, join, resolve } from "node:path";
 import { gzipSync } from "node:zlib";
 import { completionScript } from "../../cli/commands/completion.ts";
 import { meshctlHelp } from "../../cli/run.ts";
-import { AGENT_CONFIG_TEXT, LAUNCHER, PACKAGED_FILES } from "../../cli/service/unit-files.ts";
+import {
+  AGENT_CONFIG_TEXT,
+  LAUNCHER,
+  PACKAGED_FILES,
+  SELINUX_MODULE,
+} from "../../cli/service/unit-files.ts";
 import { manPages } from "./man-pages.ts";
 import { type Bundled, noticesText, sbomText } from "./sbom.ts";
 
@@ -85,6 +90,7 @@ function layOut(input: PackageInput, tree: string, sbom: string): readonly strin
     "/usr/share/ironmesh/agent.conf": AGENT_CONFIG_TEXT,
     "/usr/share/ironmesh/version": `${input.version}\n`,
     "/usr/share/ironmesh/sbom.cdx.json": sbom,
+    [SELINUX_MODULE]: textOf("../selinux/ironmesh.cil"),
     [LAUNCHER]: textOf("launcher.sh"),
     [`${DOC}/THIRD-PARTY.gz`]: gzipSync(noticesText(input.bundled), { level: 9 }),
     "/etc/needrestart/conf.d/ironmesh.conf": textOf("needrestart.conf"),

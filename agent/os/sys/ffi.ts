@@ -11,20 +11,27 @@ interface Native {
   view(address: number, bytes: number): ArrayBuffer;
 }
 
+const noExecutableMemory = (): Error =>
+  Object.assign(new Error("this host does not let meshctl map executable memory"), {
+    hint: "under SELinux, install the .rpm or the .deb, which have the policy module. In a systemd unit, remove MemoryDenyWriteExecute=",
+  });
+
 async function bunNative(): Promise<Native> {
   const { dlopen, toArrayBuffer } = await import("bun:ffi");
   const kinds = { i32: "i32", u32: "u32", at: "u32", word: "i64_fast" } as const;
   return {
-    open: (library, symbols) =>
-      dlopen(
-        library,
-        Object.fromEntries(
-          Object.entries(symbols).map(([name, [returns = "i32", ...args]]) => [
-            name,
-            { returns: kinds[returns], args: args.map((kind) => kinds[kind]) },
-          ]),
-        ) as never,
-      ).symbols as unknown as Record<string, Call>,
+    open: (library, symbols) => {
+      const signatures = Object.entries(symbols).map(([name, [returns = "i32", ...args]]) => [
+        name,
+        { returns: kinds[returns], args: args.map((kind) => kinds[kind]) },
+      ]);
+      try {
+        const opened = dlopen(library, Object.fromEntries(signatures) as never);
+        return opened.symbols as unknown as Record<string, Call>;
+      } catch (error) {
+        throw String(error).includes("requires the JIT") ? noExecutableMemory() : error;
+      }
+    },
     view: (address, bytes) => toArrayBuffer(address as never, 0, bytes),
   };
 }

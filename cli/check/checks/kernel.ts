@@ -1,8 +1,10 @@
 // Checks the kernel's version, features and sysctls.
 
-import { type Finding, findingsFor } from "../../host/finding.ts";
+import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
+import { AGENT_DOMAIN, AGENT_UNIT, SELINUX_MODULE } from "../../service/unit-files.ts";
 import type { Facts } from "../facts.ts";
 import { agentOf, hasJoined } from "../facts.ts";
+import { LABELED_PATHS } from "../reading/selinux.ts";
 import { agentPorts } from "./agent-ports.ts";
 
 const { ok, warning, error, unseen } = findingsFor("kernel");
@@ -57,16 +59,46 @@ function gaps({ gaps: probed }: Facts): readonly Finding[] {
   return probed.value.map(({ name, found, hint }) => warning(name, found, hint));
 }
 
-const selinux = ({ kernel }: Facts): readonly Finding[] =>
-  kernel.isSelinuxEnforcing
-    ? [
-        warning(
-          "selinux",
-          "SELinux is enforcing, and the package has no policy for it. Debian's policy stops agent and server; Red Hat's is not tested",
-          "journalctl -g 'avc: +denied' # if a service fails. meshctl needs execmem, and ip and nft must use its sockets and pipes",
-        ),
-      ]
-    : [];
+/** A permissive host only logs what an enforcing host denies, so its errors are warnings. */
+function selinux({ selinux: found }: Facts): readonly Finding[] {
+  if (found === undefined) return [];
+  const { mode, hasModule, mislabeled, agentDomain = AGENT_DOMAIN } = found;
+  const isEnforcing = mode === "enforcing";
+  const relabel = `restorecon -RFi ${LABELED_PATHS.join(" ")}`;
+  if (hasModule === undefined) return [unseen("selinux", "the SELinux module", AS_ROOT)];
+  if (!hasModule)
+    return [
+      (isEnforcing ? error : warning)(
+        "selinux",
+        `SELinux is ${mode}, and its policy lacks the module ironmesh, which only the packages have`,
+        `semodule -X 200 -i ${SELINUX_MODULE} -e ironmesh && ${relabel}`,
+      ),
+    ];
+  if (mislabeled === undefined)
+    return [
+      unseen("selinux", "the SELinux labels", {
+        why: "restorecon failed or timed out",
+        hint: `sudo restorecon -Rinv ${LABELED_PATHS.join(" ")}`,
+      }),
+    ];
+  if (mislabeled.length > 0)
+    return [
+      (isEnforcing ? error : warning)(
+        "selinux",
+        `${mislabeled[0]} has a wrong SELinux label${mislabeled.length > 1 ? `, and so do ${mislabeled.length - 1} more files` : ""}`,
+        relabel,
+      ),
+    ];
+  if (agentDomain !== AGENT_DOMAIN)
+    return [
+      warning(
+        "selinux",
+        `the agent runs in the SELinux domain ${agentDomain}, not in ${AGENT_DOMAIN}`,
+        `systemctl restart ${AGENT_UNIT}`,
+      ),
+    ];
+  return [ok("selinux", `SELinux is ${mode}, and the module ironmesh is loaded`)];
+}
 
 function uring(facts: Facts): readonly Finding[] {
   const io = agentOf(facts)?.status.io;

@@ -28,7 +28,6 @@ export interface HostFacts {
 
 export interface KernelFacts {
   readonly release: string;
-  readonly isSelinuxEnforcing: boolean;
   readonly hasIpv6: boolean;
   /**
    * 0: allowed, 1: allowed for one group, 2: disabled. Undefined if this kernel has no such sysctl.
@@ -110,7 +109,6 @@ export function readKernel(): KernelFacts {
   const [first, last] = range;
   return {
     release: (readText("/proc/sys/kernel/osrelease") ?? "").trim(),
-    isSelinuxEnforcing: readText("/sys/fs/selinux/enforce")?.trim() === "1",
     hasIpv6: readText("/proc/net/if_inet6") !== undefined,
     uringDisabled: numberIn(sysctl("kernel/io_uring_disabled")),
     portRange: first === undefined || last === undefined ? undefined : [first, last],

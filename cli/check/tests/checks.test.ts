@@ -1,4 +1,5 @@
 // Tests each check of `meshctl check` as a pure function of the host's facts.
+
 import { expect, test } from "bun:test";
 import {
   AGENT,
@@ -12,6 +13,7 @@ import { AS_ROOT, countsOf, type Finding } from "../../host/finding.ts";
 import { parseAgentOptions } from "../../options/agent-options.ts";
 import { findingsOf } from "../checks/all-checks.ts";
 import type { AgentFacts, Facts } from "../facts.ts";
+import type { SelinuxFacts } from "../reading/selinux.ts";
 import type { ServerFacts } from "../reading/server.ts";
 
 const HOUR_MS = 3_600_000;
@@ -108,6 +110,28 @@ test("host checks: memory, memory limit, open files, disk, architecture", () => 
   expect(only(withAgent({ openFilesMax: 1_024 })).message).toContain("512 connections");
 });
 
+test("SELinux checks: the module, the labels and the agent's domain", () => {
+  const fine = {
+    mode: "enforcing",
+    hasModule: true,
+    mislabeled: [],
+    agentDomain: undefined,
+  } as const;
+  const withSelinux = (change: Partial<SelinuxFacts>) =>
+    healthyFacts({ selinux: { ...fine, ...change } });
+  expect(problems(withSelinux({ agentDomain: "ironmesh_agent_t" }))).toEqual([]);
+  expect(only(withSelinux({ hasModule: false })).level).toBe("error");
+  expect(only(withSelinux({ hasModule: false, mode: "permissive" })).level).toBe("warning");
+  expect(only(withSelinux({ mislabeled: ["/etc/ironmesh/a", "/etc/ironmesh/b"] }))).toMatchObject({
+    level: "error",
+    message: expect.stringContaining("/etc/ironmesh/a"),
+    hint: expect.stringMatching(/^restorecon /),
+  });
+  expect(only(withSelinux({ agentDomain: "initrc_t" })).message).toContain("initrc_t");
+  for (const unknown of [{ hasModule: undefined }, { mislabeled: undefined }])
+    expect(only(withSelinux(unknown)).message).toContain("could not be checked");
+});
+
 test("kernel checks: version, SYN cookies, io_uring, ephemeral ports that overlap the agent's", () => {
   expect(only(withKernel({ release: "3.10.0-1160.el7.x86_64" })).level).toBe("error");
   expect(only(withKernel({ release: "4.18.0-553.el8_10.x86_64" })).level).toBe("warning");
@@ -119,7 +143,6 @@ test("kernel checks: version, SYN cookies, io_uring, ephemeral ports that overla
     hint: "upgrade",
   });
   expect(only(withKernel({ release: "5.10.0-33-amd64" })).level).toBe("warning");
-  expect(only(withKernel({ isSelinuxEnforcing: true })).level).toBe("warning");
   expect(only(withKernel({ synCookies: 2 })).hint).toContain("tcp_syncookies=1");
   expect(only(withKernel({ uringDisabled: 2 })).level).toBe("warning");
   const overlap = only(withKernel({ portRange: [1_024, 60_999], reservedPorts: "15000-15060,80" }));

@@ -42,3 +42,14 @@ test.skipIf(!isBuilt)("output larger than the pipe buffer reaches a slow reader 
   });
   expect(status).toBe(0); // a reader that exits early does not block the command
 });
+
+test.skipIf(!isBuilt)("without executable memory, agent and server name the remedy", () => {
+  for (const command of ["agent", "server"]) {
+    const { status, stderr } = spawnSync(EXECUTABLE, [command], {
+      encoding: "utf8",
+      env: { BUN_JSC_useJIT: "0" },
+    });
+    expect(stderr).toMatch(/^error: .* executable memory\nunder SELinux, install/);
+    expect(status).toBe(1);
+  }
+});

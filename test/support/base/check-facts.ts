@@ -130,7 +130,6 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
     hasIpv6: true,
     uringDisabled: 0,
     synCookies: 1,
-    isSelinuxEnforcing: false,
     portRange: [32_768, 60_999],
     reservedPorts: "",
     conntrack: { count: 100, max: 262_144, dropped: 0, evicted: 0 },

@@ -69,7 +69,7 @@ export const BY_HAND: { readonly [check: string]: string } = {
   "host/open-files": "the limit is machine-wide",
   "host/root": "the hint only says to run the check as root",
   "kernel/io_uring": "the sysctl is machine-wide",
-  "kernel/selinux": "the hint only points to the log, and test machines have no SELinux",
+  "kernel/selinux": "needs SELinux; test/vm/selinux.test.ts runs the remedy for wrong labels",
   "kernel/version": "needs another kernel",
   "leftovers/chains": "test/netns/check.test.ts runs the remedy",
   "leftovers/demo": "needs the namespaces of a killed demo",

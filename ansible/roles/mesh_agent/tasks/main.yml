@@ -5,6 +5,22 @@
     fail_msg: Set mesh_package to a package, or mesh_binary to the executable meshctl.
     quiet: true
 
+- name: Check whether SELinux is enforcing
+  ansible.builtin.command:
+    cmd: grep -sx 1 /sys/fs/selinux/enforce
+  register: mesh_agent_selinux
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  when: not mesh_agent_is_packaged
+
+- name: Refuse the bare executable under an enforcing SELinux
+  ansible.builtin.assert:
+    that: mesh_agent_selinux.rc != 0
+    fail_msg: SELinux is enforcing, and only the packages have the policy module. Set mesh_package instead of mesh_binary.
+    quiet: true
+  when: not mesh_agent_is_packaged
+
 - name: Check whether nftables is installed
   ansible.builtin.stat:
     path: /usr/sbin/nft
