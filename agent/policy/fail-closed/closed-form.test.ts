@@ -341,6 +341,15 @@ test("a Workload with an unknown process selector gives no process an identity",
   expect([specOf(more), more.unknown]).toEqual([spec, ["spec.color"]]);
 });
 
+test("a partly known DestinationRule keeps its scope", () => {
+  const scope = { exportTo: ["."], workloadSelector: { matchLabels: { app: "a" } } };
+  const rule = at("DestinationRule", { host: "a", ...scope, later: 1 }, "networking.istio.io/v1");
+  expect(specOf(failClosedForm(rule))).toMatchObject({
+    ...scope,
+    trafficPolicy: { tls: { mode: "ISTIO_MUTUAL" } },
+  });
+});
+
 test("a partly known DestinationRule never causes plaintext connections", () => {
   const close = (spec: Mapping) =>
     specOf(failClosedForm(at("DestinationRule", { host: "a", ...spec }, "networking.istio.io/v1")));

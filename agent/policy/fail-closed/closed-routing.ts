@@ -103,8 +103,9 @@ const has = (value: unknown, name: string): boolean =>
 const SECTIONS = ["loadBalancer", "connectionPool", "outlierDetection", "retryBudget"];
 
 /**
- * If anything in or beside `tls` is unknown, all the rule's traffic is forced to mTLS. Returns
- * undefined if the host is unreadable.
+ * If anything in or beside `tls` is unknown, all the rule's traffic is forced to mTLS. The form
+ * keeps the rule's scope, so that a private rule cannot reach other namespaces. Returns undefined if
+ * the host is unreadable.
  */
 export function closedDestinationRule(
   spec: unknown,
@@ -113,8 +114,8 @@ export function closedDestinationRule(
 ): unknown {
   const known = reader.read(spec, path);
   readPolicy(known["trafficPolicy"], reader, path.in("trafficPolicy"));
-  if (known["workloadSelector"] !== undefined)
-    reader.read(known["workloadSelector"], path.in("workloadSelector"));
+  const { exportTo, workloadSelector } = known;
+  const selector = workloadSelector && reader.read(workloadSelector, path.in("workloadSelector"));
   const at = path.in("subsets");
   const subsets = known["subsets"] === undefined ? [] : reader.list(known["subsets"], at);
   const read = subsets.map((subset, i) => {
@@ -126,6 +127,8 @@ export function closedDestinationRule(
   if (known["host"] === undefined) return undefined;
   return {
     host: known["host"],
+    ...(exportTo === undefined ? {} : { exportTo }),
+    ...(selector === undefined ? {} : { workloadSelector: selector }),
     trafficPolicy: mutual(known["trafficPolicy"]),
     subsets: read.map((subset) => ({ ...subset, trafficPolicy: mutual(subset["trafficPolicy"]) })),
   };
