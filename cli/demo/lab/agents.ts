@@ -29,7 +29,7 @@ import { CONTEXT, type Operator } from "./operator.ts";
 import { rootlessAgentOptions } from "./rootless.ts";
 import { logPath } from "./run-directory.ts";
 import type { Finished } from "./shell.ts";
-import { until } from "./until.ts";
+import { START_WITHIN_MS, until } from "./until.ts";
 
 /** Capabilities for redirect rules and routes, transparent sockets, and ports below 1024. */
 const AGENT_CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
@@ -156,7 +156,9 @@ export const agentMetrics = (host: DemoHost): Promise<string | undefined> =>
 export async function logInAsOperator(operator: Operator, port: number): Promise<void> {
   const log = logPath("server");
   const isListening = (): boolean => /^config server /m.test(readFileSync(log, "utf8"));
-  await until("the config server", 10_000, () => Promise.resolve(existsSync(log) && isListening()));
+  await until("the config server", START_WITHIN_MS, () =>
+    Promise.resolve(existsSync(log) && isListening()),
+  );
   const caSha256 = readFileSync(join(serverStateOf(), "ca-sha256"), "utf8").trim();
   const token = join(serverStateOf(), "operator-token");
   const known = ["--ca-sha256", caSha256, "--token-file", token, "--context", CONTEXT];

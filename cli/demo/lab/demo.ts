@@ -28,7 +28,7 @@ import { partCommand, portsOf, startPrograms, startResolver } from "./programs.t
 import type { Progress } from "./progress.ts";
 import { inboundTarget } from "./rootless.ts";
 import { LOGS, logPath, writeRunDirectory } from "./run-directory.ts";
-import { until } from "./until.ts";
+import { START_WITHIN_MS, until } from "./until.ts";
 import { untilWholePage } from "./whole-page.ts";
 
 /** The service accounts that a host may hold: exactly those of its programs in bookstore.yaml. */
@@ -131,15 +131,15 @@ export class Demo {
     );
     await Promise.all(HOSTS.map((host) => this.agentOn(host).start()));
     log("waiting for five agents to serve");
-    await until("all agents to be ready", 15_000, async () =>
+    await until("all agents to be ready", START_WITHIN_MS, async () =>
       (await Promise.all(HOSTS.map(isAgentReady))).every(Boolean),
     );
-    await until("all agents to be in sync", 10_000, () => this.operator.areAllCurrent());
+    await until("all agents to be in sync", START_WITHIN_MS, () => this.operator.areAllCurrent());
     log("requesting the first page");
     const { port } = await this.#openPage();
     const url = `http://127.0.0.1:${port}/productpage`;
     // The apps may still be starting, which is not the mesh's fault.
-    await untilWholePage("the first page", url, 15_000);
+    await untilWholePage("the first page", url, START_WITHIN_MS);
     return url;
   }
 
@@ -153,12 +153,12 @@ export class Demo {
     await this.lab.plugIn(host);
     startPrograms(this.lab, host);
     const ports = portsOf(host);
-    await until(`the programs of ${host.name}`, 10_000, async () => {
+    await until(`the programs of ${host.name}`, START_WITHIN_MS, async () => {
       const listening = await this.lab.listeningPorts(host);
       return ports.every((port) => listening.includes(port));
     });
     await this.agentOn(host).start();
-    await until(`the agent of ${host.name}`, 15_000, () => isAgentReady(host));
+    await until(`the agent of ${host.name}`, START_WITHIN_MS, () => isAgentReady(host));
   }
 
   /** Copies the logs to a directory that outlives the demo. */
@@ -204,7 +204,7 @@ export class Demo {
       uid: UID.bystander,
       log: logPath(`bridge-${name}`),
     });
-    await until(`the relay to ${name}`, 5_000, () => Promise.resolve(existsSync(socket)));
+    await until(`the relay to ${name}`, START_WITHIN_MS, () => Promise.resolve(existsSync(socket)));
     const forwarder = await openForwarder(preferredPort, socket);
     this.#forwarders.push(forwarder);
     return forwarder;

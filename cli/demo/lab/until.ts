@@ -1,6 +1,9 @@
 // Polls a condition until it is true. On a timeout, throws an error with the last observed state.
 import { LOGS } from "./run-directory.ts";
 
+/** The limit for a program to start. A busy machine can need 20 s. */
+export const START_WITHIN_MS = 60_000;
+
 export async function until(
   description: string,
   withinMs: number,
