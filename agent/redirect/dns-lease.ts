@@ -25,10 +25,10 @@ const LIFETIMES = {
 };
 /**
  * The standby waits slightly longer than the main thread, and then renews often, because its
- * threads are also late on a starved host. It gives up shortly after systemd's watchdog would have
- * ended the agent, because a hung agent would otherwise block every lookup of the host.
+ * threads are also late on a starved host. It gives up after a minute, because a hung agent would
+ * otherwise block every lookup of the host. A starved main thread must not reach that limit.
  */
-const STANDBY = { graceMs: 50, everyMs: 250, untilMs: 10_000 };
+const STANDBY = { graceMs: 50, everyMs: 250, untilMs: 60_000 };
 const DNS_PORT = half(53);
 const TCP_AND_UDP = [Uint8Array.of(6), Uint8Array.of(17)];
 
