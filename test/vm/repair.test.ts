@@ -5,7 +5,14 @@
 import { afterAll, beforeAll, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
-import { installServer, joinToken, operator, RUNTIME, shareRuntime } from "./support/mesh.ts";
+import {
+  installServer,
+  joinToken,
+  operator,
+  RUNTIME,
+  shareRuntime,
+  untilSettled,
+} from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may build the image
 const isHere = canBoot("repairs after other programs");
@@ -99,4 +106,5 @@ for (const [what, script] of Object.entries(CHANGES))
       (await a.exec("meshctl", "redirect", "status")).stdout.includes("the rules are as planned"),
     );
     await untilReachable();
+    await untilSettled(a);
   });

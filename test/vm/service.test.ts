@@ -15,6 +15,7 @@ import {
   RUNTIME,
   shareRuntime,
   slowNetwork,
+  untilSettled,
 } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may build the base image
@@ -271,6 +272,7 @@ test.skipIf(!isHere)(
     await untilRestarted(a, count);
     expect(await held()).toBe(pid);
     expect(await a.sh("meshctl redirect status")).toContain("the rules are as planned");
+    await untilSettled(a);
   },
 );
 

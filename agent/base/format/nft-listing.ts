@@ -40,6 +40,11 @@ const CHAIN_OR_SET = /^\t(chain|set) (.+?) \{$([\s\S]*?)^\t\}$/gm;
  * closing `}`.
  */
 const STATEMENT_START = /\n\t\t(?![\t}])/;
+/**
+ * Starts the comment of a chain or a set. A rule's comment follows a space, even if nft prints no
+ * statement before it. That happens with an iptables target whose library is not installed.
+ */
+const OWN_COMMENT = 'comment "';
 const BASE = /^type (\S+) hook (\S+) .*?priority ([^;]+);(?: policy (\w+);)?/;
 const ELEMENT = /(?:"[^"]*"|[^,"])+/g;
 const TOKEN = /"[^"]*"|\S+/g;
@@ -62,6 +67,7 @@ function parseTable(name: string, text: string): ListedTable {
   for (const [, kind, title = "", body = ""] of text.matchAll(CHAIN_OR_SET)) {
     const statements = body
       .split(STATEMENT_START)
+      .filter((statement) => !statement.startsWith(OWN_COMMENT))
       .map((statement) => statement.trim())
       .filter((statement) => statement !== "");
     if (kind === "chain") chains.push(parseChain(title, statements));
@@ -70,9 +76,7 @@ function parseTable(name: string, text: string): ListedTable {
   return { name, isDormant: DORMANT.test(text), chains, sets };
 }
 
-function parseChain(name: string, statements: readonly string[]): ListedChain {
-  // A rule's comment follows a statement, so a comment on its own belongs to the chain.
-  const rules = statements.filter((one) => !one.startsWith('comment "'));
+function parseChain(name: string, rules: readonly string[]): ListedChain {
   const base = baseIn(rules[0] ?? "");
   return base === undefined ? { name, rules } : { name, base, rules: rules.slice(1) };
 }

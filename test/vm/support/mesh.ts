@@ -2,6 +2,7 @@
 // runtime for test apps.
 import { chmodSync, copyFileSync, mkdirSync } from "node:fs";
 import { dirname } from "node:path";
+import { eventually } from "../../support/hosts/hosts.ts";
 import type { Machine } from "./machine.ts";
 
 export const RUNTIME = "/opt/runtime";
@@ -61,4 +62,18 @@ export async function joinToken(
   const token = /im1\.[A-Za-z0-9_-]+/.exec(output)?.[0];
   if (token === undefined) throw new Error(`no token in ${output}`);
   return token;
+}
+
+/**
+ * Waits until the agent has started no program for 3 s. An agent whose repairs never converge
+ * serves traffic and logs nothing, so no other test notices it.
+ */
+export async function untilSettled(machine: Machine): Promise<void> {
+  // Field 11 counts the page faults of the children that have ended.
+  const script = `faults() { cut -d' ' -f11 /proc/$(systemctl show -P MainPID ironmesh-agent)/stat; }
+    faults; sleep 3; faults`;
+  await eventually("the agent stops running firewall commands", async () => {
+    const [before, after] = (await machine.sh(script)).split("\n");
+    return before === after;
+  });
 }
