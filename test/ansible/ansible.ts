@@ -1,5 +1,5 @@
 // Runs Ansible as a user does: the collection is built from a copy of ansible/, and installed from its archive.
-import { cpSync, mkdirSync, readdirSync } from "node:fs";
+import { cpSync, mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { type Finished, run, runOrThrow } from "../../cli/demo/lab/shell.ts";
 
@@ -30,6 +30,7 @@ export class Ansible {
     this.#env = {
       PATH: `${bin}:${process.env["PATH"]}`,
       ANSIBLE_HOME: home,
+      ANSIBLE_CONFIG: join(home, "ansible.cfg"),
       ANSIBLE_COLLECTIONS_PATH: join(home, "collections"),
       // SSH finds persistent connections by address, and the machines of other runs have the same addresses.
       ANSIBLE_SSH_CONTROL_PATH_DIR: join(home, "ssh"),
@@ -53,6 +54,8 @@ export class Ansible {
     const ansible = new Ansible(bin, home, namespace);
     const output = join(home, "archive");
     mkdirSync(output, { recursive: true });
+    // By default Ansible polls its workers every millisecond, which takes a third of a core.
+    writeFileSync(join(home, "ansible.cfg"), "[defaults]\ninternal_poll_interval = 0.02\n");
     cpSync("ansible", ansible.source, { recursive: true, verbatimSymlinks: true });
     const options = { env: ansible.#env, timeoutMs: COMMAND_MAX_MS };
     const galaxy = ["ansible-galaxy", "collection"];

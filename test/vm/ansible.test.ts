@@ -146,7 +146,7 @@ test.skipIf(!isHere)("a rolling update restarts every agent, and no request fail
   writeFileSync(newer, bytes);
   chmodSync(newer, 0o755);
   await machine("c").sh(
-    "rm -f /tmp/stop; systemd-run -q --unit=calls bash -c 'while [ ! -e /tmp/stop ]; do curl -s -m 15 -o /dev/null -w \"%{http_code}\\n\" http://productpage:9080/productpage >> /tmp/calls; done'",
+    "rm -f /tmp/stop; systemd-run -q --unit=calls bash -c 'while [ ! -e /tmp/stop ]; do curl -s -m 15 -o /dev/null -w \"%{http_code}\\n\" http://productpage:9080/productpage >> /tmp/calls; sleep 0.1; done'",
   );
   const recap = await play(SITE, "-e", `mesh_binary=${newer}`);
   const answers = (

@@ -232,12 +232,15 @@ export async function eventually<T>(
   poll: () => Promise<T | undefined | false> | T | undefined | false,
   withinMs = 10_000,
 ): Promise<T> {
-  const deadline = performance.now() + withinMs * PATIENCE;
+  const startedMs = performance.now();
   for (;;) {
     const found = await poll();
     if (found !== undefined && found !== false) return found;
-    if (performance.now() > deadline)
+    const waitedMs = performance.now() - startedMs;
+    if (waitedMs > withinMs * PATIENCE)
       throw new Error(`not within ${withinMs * PATIENCE} ms: ${what}`);
-    await new Promise((resolve) => setTimeout(resolve, 20));
+    // Many polls start a process. Without a backoff, a long wait would keep a core busy.
+    const pauseMs = Math.min(1_000, 20 + waitedMs / 5);
+    await new Promise((resolve) => setTimeout(resolve, pauseMs));
   }
 }
