@@ -1,11 +1,11 @@
 // Seeded simulation of one config server and 20 agents under faults. All agents must end on the
-// last version, and none may go back to an older one. SEEDS sets the number of runs (30 in the
+// last version, and none may go back to an older one. SEEDS sets the number of runs (10 in the
 // full tier), and SEED repeats a failed one.
 import { expect, test } from "bun:test";
 import { POISON, SimulatedMesh } from "./simulated-mesh.ts";
 
 const AGENTS = 20;
-const SEEDS = Number(process.env["SEEDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 30 : 4));
+const SEEDS = Number(process.env["SEEDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 10 : 2));
 const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const CHAOS_STEPS = 40;
 

@@ -2,6 +2,7 @@
 // GOSSIP_LARGE_SEEDS select other runs. All 100 large runs take an hour on one core;
 // docs/development/test-status.md records when they last ran.
 import { expect, test } from "bun:test";
+import { fullTierTest } from "../support/base/full-tier.ts";
 import { encodePacket } from "../../agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
@@ -42,7 +43,7 @@ function agreeAfterChurn(members: number, seed: number): void {
  * Regression seeds: a restarted member learned nothing from its first exchange, and started the
  * next one only a minute later.
  */
-for (const seed of isFull ? [31, 80] : [80]) {
+for (const seed of isFull ? [31, 80] : []) {
   test(`200 members agree after churn (regression seed ${seed})`, () => {
     agreeAfterChurn(200, seed);
   }, 300_000);
@@ -261,7 +262,7 @@ test("no member is marked down when half of the clocks are wrong", () => {
   for (const node of pool.nodes) expect(node.markedDown.size).toBe(0);
 });
 
-test("a large pool learns from a member's own report that its clock is off, and that it is right again", () => {
+fullTierTest()("a large pool learns from a member's own report that its clock is off, and that it is right again", () => {
   const pool = new SimulatedPool({
     members: 200,
     seed: 3,

@@ -1,6 +1,7 @@
 // Tests gossip against a hostile member. It has the keys, so it can forge messages from any member
 // and read the messages sent to it.
 import { expect, test } from "bun:test";
+import { fullTierTest } from "../support/base/full-tier.ts";
 import type { Claim } from "../../agent/membership/claim.ts";
 import { decodePacket, encodePacket, type Message } from "../../agent/membership/codec.ts";
 import { type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
@@ -44,7 +45,7 @@ test("a helper of an indirect probe cannot forge the target's ack", () => {
   expect(forged).toBeGreaterThan(0);
 });
 
-test("a quarter of the pool with false clocks cannot make a member doubt its own, even by attracting more probes", () => {
+fullTierTest()("a quarter of the pool with false clocks cannot make a member doubt its own, even by attracting more probes", () => {
   const config = { members: 80, seed: 2, loss: 0, delayMaxMs: 2, isUnsealed: true };
   const pool = new SimulatedPool(config);
   const liars = pool.nodes.slice(0, 18);

@@ -4,14 +4,13 @@ import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
 import { STEP_NUMBERS } from "../../demo/checks/run-checks.ts";
-import { consulExecutable } from "../../support/server/consul.ts";
 
 const EXECUTABLE = "dist/meshctl";
 const CHECK = "test/demo/main.ts";
 const TIMEOUT_MS = 500_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
-/** The fast tier has time only for the first five steps. */
-const STEPS = STEP_NUMBERS.filter((n) => isFull || n <= 5);
+/** The fast tier has time only for the first five steps. Steps 6 and 12 have tests of their own. */
+const STEPS = STEP_NUMBERS.filter((n) => n <= 5 || (isFull && n !== 6 && n !== 12));
 setDefaultTimeout(TIMEOUT_MS + 10_000);
 const missing = await missingRequirements();
 if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm run build\`.`);
@@ -26,7 +25,6 @@ test.skipIf(missing.length > 0)(
       {
         encoding: "utf8",
         timeout: TIMEOUT_MS,
-        env: { ...process.env, ...(isFull ? { IRONMESH_CONSUL: consulExecutable() } : {}) },
       },
     );
     console.log(stdout, stderr);
