@@ -32,6 +32,7 @@ class World {
   keys = 0;
   /** False if only the host's clock is wrong. */
   sharesClock = true;
+  serverBehindMs = 0;
   renewer = this.open();
 
   open(): CertificateRenewer {
@@ -64,7 +65,8 @@ class World {
   }
 
   #validity() {
-    const signedAtMs = this.clock.wallMs() - (this.sharesClock ? 0 : this.clock.wallAheadMs);
+    const behindMs = this.serverBehindMs + (this.sharesClock ? 0 : this.clock.wallAheadMs);
+    const signedAtMs = this.clock.wallMs() - behindMs;
     return { notBeforeMs: signedAtMs - BACKDATE_MS, notAfterMs: signedAtMs + LIFETIME };
   }
 
@@ -282,6 +284,16 @@ test("a host whose clock is 16 hours ahead renews once, not in a loop", async ()
   world.clock.wallAheadMs = 16 * HOUR;
   await world.pass(HOUR);
   expect(world.requests).toEqual([[HOST]]);
+});
+
+test("a certificate from a server whose clock was 16 hours behind is renewed before it expires", async () => {
+  world.serverBehindMs = 16 * HOUR;
+  world.renewer.renewAll();
+  await settled();
+  expect(world.renewer.own?.keyPem).toBe("key 1");
+  world.serverBehindMs = 0;
+  await world.pass(7 * HOUR, 600_000);
+  expect(world.renewer.own?.keyPem).toBe("key 2");
 });
 
 test("a host whose clock falls behind renews after half the lifetime has really passed", async () => {

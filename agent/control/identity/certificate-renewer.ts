@@ -224,11 +224,13 @@ export class CertificateRenewer {
     const { clock, random } = this.#deps;
     const signedAtMs = Math.min(current.issuedAtMs, current.notBeforeMs + BACKDATE_MS);
     const afterMs = (current.notAfterMs - signedAtMs) * (0.5 + JITTER_SHARE * random.unit());
-    // If a new certificate looks due, this clock is ahead, and another renewal would not help.
-    const isClockAhead = isNew && signedAtMs + afterMs <= clock.wallMs();
+    // If a new certificate looks due, the clocks differ, and an immediate renewal would not help.
+    // Renewal is then due after half of the remaining time.
+    const wallMs = clock.wallMs();
+    const isSkewed = isNew && signedAtMs + afterMs <= wallMs;
     wanted.current = current;
     wanted.previous = previous;
-    wanted.renewAtWallMs = isClockAhead ? current.notAfterMs : signedAtMs + afterMs;
+    wanted.renewAtWallMs = isSkewed ? (wallMs + current.notAfterMs) / 2 : signedAtMs + afterMs;
     wanted.renewAtMs = clock.nowMs() + afterMs;
     wanted.retryAtMs = isNew ? clock.nowMs() + RETRY_BASE_MS : 0;
     wanted.backoff.reset();
