@@ -3,6 +3,7 @@
 
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import type { StateFiles } from "../../agent/io/state-files.ts";
 import type { CaKeyPair } from "../../agent/pki/x509.ts";
@@ -35,6 +36,11 @@ export class CaFiles {
       throw new Error(`${path} is damaged: restore it from your backup`);
     }
     return { certificatePem, keyPem };
+  }
+
+  /** Whether other files show that the state directory has had a root. */
+  get hasHadRoot(): boolean {
+    return [this.#path("intermediate"), join(this.#directory, "..", CA_HASH_FILE)].some(existsSync);
   }
 
   /** A root must be on disk before its first use, because a lost one cannot be replaced. */

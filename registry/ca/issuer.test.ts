@@ -2,7 +2,7 @@
 // intermediate.
 
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { mkdtempSync, readdirSync, rmSync, statSync } from "node:fs";
+import { mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
@@ -116,6 +116,14 @@ test("a missing root is not replaced by a new one", async () => {
   await open();
   rmSync(join(stateDir, "ca/root.pem"));
   await expect(open()).rejects.toThrow("ca/root.pem is missing");
+});
+
+test("a lost CA directory is not replaced by a new CA, until the operator removes its hash", async () => {
+  writeFileSync(join(stateDir, "ca-sha256"), (await open()).caSha256);
+  rmSync(join(stateDir, "ca"), { recursive: true });
+  await expect(open()).rejects.toThrow("ca/root.pem is missing");
+  rmSync(join(stateDir, "ca-sha256"));
+  await open();
 });
 
 for (const days of [200, -200, 5_000, -5_000])

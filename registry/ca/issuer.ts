@@ -118,9 +118,9 @@ export class Issuer {
     if (known === undefined) files.writeTrustDomain(trustDomain);
     let root = files.read("root");
     if (root === undefined) {
-      if (files.read("intermediate") !== undefined)
+      if (files.hasHadRoot)
         throw new Error(
-          "ca/root.pem is missing in the state directory, and no host would trust a new root: restore it from your backup",
+          "ca/root.pem is missing in the state directory, and no host would trust a new root: restore ca/ from your backup. To create a new CA instead, remove ca/ and ca-sha256, and join all hosts again",
         );
       if (nowMs < ROOT_CREATED_FROM_MS)
         throw new Error(

@@ -4,6 +4,7 @@
 
 import { existsSync, linkSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
+import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import { SqliteStore } from "./sqlite.ts";
 import type { Store } from "./store.ts";
@@ -14,9 +15,6 @@ import type { Store } from "./store.ts";
  */
 export const consulNote = (stateDir: string): string => join(stateDir, "consul-seen.json");
 export const embeddedFile = (stateDir: string): string => join(stateDir, "store.sqlite");
-
-/** The server writes this file once it has opened a store, so it shows that there was a mesh. */
-export const CA_HASH_FILE = "ca-sha256";
 
 const PAGE_BYTES_MIN = 512;
 

@@ -259,6 +259,8 @@ export const EXPIRES_FIELD = "ironmesh-operator-expires";
  * without an operator token.
  */
 export const LOCAL_ACCESS_FILE = "local-access.json";
+/** The server writes this file once it has opened a store, so it shows that there was a mesh. */
+export const CA_HASH_FILE = "ca-sha256";
 export interface LocalAccess {
   /** https URL. */
   readonly server: string;
