@@ -1,5 +1,5 @@
 // Tests how the server creates its first operator and token file at start, also after a crash.
-import { afterEach, beforeEach, expect, test } from "bun:test";
+import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -9,7 +9,7 @@ import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
 import { operatorOf } from "../auth/operator-token.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 import { SqliteStore } from "../store/sqlite.ts";
-import type { OperatorRecord, Store } from "../store/store.ts";
+import { type OperatorRecord, type Store, StoreDiskFault } from "../store/store.ts";
 import { ensureTokenFile } from "./first-operator.ts";
 
 let stateDir: string;
@@ -63,6 +63,20 @@ test("the server creates an operator at start only if no valid one exists", asyn
   nowMs += OPERATOR_TTL_DEFAULT_MS;
   await start();
   expect(tokenInFile()).toBe(second);
+});
+
+test("a full disk does not stop a server whose operator has expired, but stops a revocation", async () => {
+  await start();
+  const first = tokenInFile();
+  nowMs += OPERATOR_TTL_DEFAULT_MS;
+  const change = spyOn(store, "changeAccess").mockRejectedValue(new StoreDiskFault("full", ""));
+  await start();
+  expect(tokenInFile()).toBe(first);
+  rmSync(file());
+  await expect(start()).rejects.toThrow("full");
+  change.mockRestore();
+  await start();
+  expect(await nameOf(tokenInFile())).toBe("admin");
 });
 
 test("removing the file of a revoked token creates no new token", async () => {

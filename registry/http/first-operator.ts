@@ -7,14 +7,15 @@ import { join } from "node:path";
 import { LOCAL_ACCESS_FILE, type LocalAccess } from "../../agent/api/operator/operator-api.ts";
 import { isAdmin } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok } from "../../agent/base/result.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
-import type { StateFiles } from "../../agent/io/state-files.ts";
+import { type StateFiles, storageFaultOf } from "../../agent/io/state-files.ts";
 import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
 import { isExpired } from "../auth/operator-token.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
-import type { OperatorRecord, Store } from "../store/store.ts";
+import { type OperatorRecord, type Store, StoreDiskFault } from "../store/store.ts";
 import { LOCAL_OPERATOR } from "./require-operator.ts";
 
 const TOKEN_FILE = "operator-token";
@@ -33,11 +34,25 @@ interface Deps {
 /**
  * Call at each start; returns the token file's path. Creates a token for a new mesh, if no valid
  * admin is left, or if the file was removed. In the last case the file's old token is revoked.
+ * A full disk throws only then, because the server must still renew certificates (ADR 95).
  */
-export async function ensureTokenFile(
-  stateDir: string,
-  { store, clock, log }: Deps,
-): Promise<string> {
+export async function ensureTokenFile(stateDir: string, deps: Deps): Promise<string> {
+  const file = join(stateDir, TOKEN_FILE);
+  try {
+    await updateTokenFile(stateDir, deps);
+  } catch (cause) {
+    const isDiskFault = cause instanceof StoreDiskFault || storageFaultOf(cause) !== undefined;
+    const isRevocation = !existsSync(file) && existsSync(join(stateDir, SEEN_FILE));
+    if (!isDiskFault || isRevocation) throw cause;
+    deps.log.error("cannot store a new operator token", {
+      reason: messageOf(cause),
+      hint: "free space in the state directory, and restart the server",
+    });
+  }
+  return file;
+}
+
+async function updateTokenFile(stateDir: string, { store, clock, log }: Deps): Promise<void> {
   const file = join(stateDir, TOKEN_FILE);
   const draft = `${file}.next`;
   const seenFile = join(stateDir, SEEN_FILE);
@@ -57,7 +72,7 @@ export async function ensureTokenFile(
   const isValid = (one: OperatorRecord): boolean => isAdmin(one.roles) && !isExpired(one, nowMs);
   if (removed === undefined && operators.some(isValid)) {
     if (fileHash !== undefined && fileHash !== seen) writeAtomicSync(seenFile, `${fileHash}\n`);
-    return file;
+    return;
   }
   const secret = makeSecret();
   const secretSha256 = hashOfSecret(secret);
@@ -90,13 +105,12 @@ export async function ensureTokenFile(
   });
   if (!changed.ok) {
     rmSync(draft);
-    return file;
+    return;
   }
   renameSync(draft, file);
   writeAtomicSync(seenFile, `${secretSha256}\n`);
   if (operators.length > 0)
     log.warn("created a new operator token; the old one is revoked", { operator: name, file });
-  return file;
 }
 
 export interface LocalAccessFile {
