@@ -92,8 +92,8 @@ export class Sessions {
       refuse(socket, 429, "too_many_requests", `too many sessions: retry in ${seconds} s`);
       return;
     }
-    const notAfterMs = peer.is === "verified" ? peer.notAfterMs : 0;
-    this.#deps.hub.noteCertificate(name, notAfterMs);
+    const validity = peer.is === "verified" ? peer : { notBeforeMs: 0, notAfterMs: 0 };
+    this.#deps.hub.noteCertificate(name, validity.notAfterMs);
     if (socket.destroyed) return;
     const localAddress = socket.localAddress?.replace(/^::ffff:/, "");
     const ownAddresses = addressesIn(request.headers[ADDRESSES_HEADER]);
@@ -103,12 +103,17 @@ export class Sessions {
         ws,
         socket,
         { host: name, remoteAddress, localAddress, ownAddresses, processId },
-        notAfterMs,
+        validity,
       ),
     );
   }
 
-  #serve(ws: WebSocket, socket: TLSSocket, agent: AgentPeer, notAfterMs: number): void {
+  #serve(
+    ws: WebSocket,
+    socket: TLSSocket,
+    agent: AgentPeer,
+    { notBeforeMs, notAfterMs }: { readonly notBeforeMs: number; readonly notAfterMs: number },
+  ): void {
     const { host } = agent;
     const silentMs = silenceOf(ws, this.#deps.clock);
     const session = this.#deps.hub.connect(
@@ -121,9 +126,12 @@ export class Sessions {
     }
     const stopPinging = keepAlive(ws, this.#deps.timers, silentMs);
     // TLS checks dates by the real clock too. A peer that sends none of these frames is dropped.
-    const closeIfExpired = (): boolean => {
-      if (Date.now() < notAfterMs) return false;
-      session.close(1008, "the certificate of this session has expired");
+    // After a clock was set back, the session would make the renewing host its own clone (ADR 96).
+    const closeIfInvalid = (): boolean => {
+      const wallMs = Date.now();
+      if (notBeforeMs <= wallMs && wallMs < notAfterMs) return false;
+      const flaw = wallMs < notBeforeMs ? "is not valid yet" : "has expired";
+      session.close(1008, `the certificate of this session ${flaw}`);
       return true;
     };
     const isTooMuch = (bytes: number): boolean => {
@@ -131,10 +139,10 @@ export class Sessions {
       session.close(1008, "the agent exceeded its message rate limit");
       return true;
     };
-    ws.on("ping", () => void (closeIfExpired() || isTooMuch(0)));
-    ws.on("pong", closeIfExpired);
+    ws.on("ping", () => void (closeIfInvalid() || isTooMuch(0)));
+    ws.on("pong", closeIfInvalid);
     ws.on("message", (data: Buffer, isBinary) => {
-      if (closeIfExpired() || isTooMuch(data.length)) return;
+      if (closeIfInvalid() || isTooMuch(data.length)) return;
       if (isBinary) session.close(1003, "messages are text");
       else this.#receive(session, data);
     });

@@ -1,7 +1,6 @@
 // Tests hosts that return after their certificates have expired, against a real config server.
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -250,15 +249,24 @@ test("with --return-grace 0s, an expired certificate renews nothing", async () =
   expect(await renew(await certificateOf(VM1, 1.1), VM1)).toMatchObject({ status: 401 });
 });
 
-test("the server closes a session once the host's certificate has ended", async () => {
+/** Opens a session, sets the clock, and returns the reason with which the server closes it. */
+async function closeReasonAfterStep(days: number): Promise<string | undefined> {
   await withMembers("vm1");
   await serve();
   const agent = new TestAgent(registry, await certificateOf(VM1, 0));
   await agent.opened();
-  const now = spyOn(Date, "now").mockReturnValue(Date.now() + 2 * DAY_MS);
+  const now = spyOn(Date, "now").mockReturnValue(Date.now() + days * DAY_MS);
   agent.hello("vm1");
-  await once(agent.socket, "close").finally(() => now.mockRestore());
-  expect(agent.closed?.reason).toContain("expired");
+  await agent.next().finally(() => now.mockRestore());
+  return agent.closed?.reason;
+}
+
+test("the server closes a session once the host's certificate has ended", async () => {
+  expect(await closeReasonAfterStep(2)).toContain("expired");
+});
+
+test("the server closes a session whose certificate is from the future, because it would block the host's renewal", async () => {
+  expect(await closeReasonAfterStep(-2)).toContain("not valid yet");
 });
 
 test("an agent's transport reports when the first certificate of its session ends", async () => {
