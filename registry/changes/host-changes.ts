@@ -134,18 +134,22 @@ export const setServiceAccounts = (
     return actions.length === 0 ? NOTHING : { putHosts: [{ ...host, serviceAccounts }], actions };
   });
 
-/**
- * Records that the host returned with an expired certificate issued at `issuedAtMs`. Older
- * certificates are no longer accepted.
- */
+export interface HostReturn {
+  /** See HostRecord. */
+  readonly minIssuedAtMs: number;
+  /** The presented certificate is not valid yet. Otherwise it has expired. */
+  readonly isFromFuture: boolean;
+}
+
+/** Records that the host returned with an invalid certificate, from the address `from`. */
 export const recordHostReturn = (
   name: string,
-  issuedAtMs: number | undefined,
+  { minIssuedAtMs, isFromFuture }: HostReturn,
   from: string,
 ): ComputeHosts =>
   changing(name, (host) => ({
-    putHosts: [{ ...host, memberSinceMs: Math.max(host.memberSinceMs, issuedAtMs ?? 0) }],
+    putHosts: [{ ...host, minIssuedAtMs }],
     actions: [
-      `host ${name} came back from ${from} with ${issuedAtMs === undefined ? "a certificate from the future" : "an expired certificate"}`,
+      `host ${name} came back from ${from} with ${isFromFuture ? "a certificate from the future" : "an expired certificate"}`,
     ],
   }));

@@ -10,6 +10,7 @@ import {
   verifyChain,
 } from "../../agent/pki/verify-chain.ts";
 import type { Issuer } from "../ca/issuer.ts";
+import type { HostReturn } from "../changes/host-changes.ts";
 import type { Hub } from "../push/hub.ts";
 import { type HostRecord, memberSince, type Store } from "../store/store.ts";
 import { hostOf, issuedAt } from "./host-of.ts";
@@ -37,10 +38,8 @@ export interface ReturningDeps extends ReturningLimits {
   isElsewhere(host: string): Promise<boolean>;
 }
 
-export interface Returning {
+export interface Returning extends HostReturn {
   readonly host: HostRecord;
-  /** Issue time of the presented certificate. Undefined if that is in the future. */
-  readonly issuedAtMs: number | undefined;
 }
 
 export type ReturnRefusal =
@@ -87,8 +86,10 @@ export async function returningHost(
   const isSeenByOthers = deps.isElsewhere(name).catch(() => true); // Consul is unavailable: deny for now
   if ((await hub.cloneDetector.liveSession(name)) !== undefined || (await isSeenByOthers))
     return refuse(`another machine is connected as ${name}: this one is a clone of it`);
-  const issuedAtMs = notAfterMs > clock.wallMs() ? undefined : issuedAt(presented);
-  return ok({ host: host.value, issuedAtMs });
+  const isFromFuture = notAfterMs > clock.wallMs();
+  // This also lowers a limit that an earlier return stored while the clocks were ahead.
+  const minIssuedAtMs = isFromFuture ? clock.wallMs() - BACKDATE_MS : issuedAt(presented);
+  return ok({ host: host.value, minIssuedAtMs, isFromFuture });
 }
 
 /** For the certificate on a full disk, the grace counts from the host's last renewal (ADR 95). */

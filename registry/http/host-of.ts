@@ -38,10 +38,8 @@ export async function hostOf(
   const host = await store.host(identity.value.serviceAccount.slice(HOST_ACCOUNT.length));
   if (host === undefined) return err(NOT_A_MEMBER);
   if (membershipIn(peer.serial) !== host.group?.membership) return err(EARLIER_MEMBER);
-  const { memberSinceMs } = host;
-  return issuedAt(peer) >= memberSinceMs - (memberSinceMs % SECOND_MS)
-    ? ok(host)
-    : err(EARLIER_MEMBER);
+  const fromMs = Math.max(host.memberSinceMs, host.minIssuedAtMs ?? 0);
+  return issuedAt(peer) >= fromMs - (fromMs % SECOND_MS) ? ok(host) : err(EARLIER_MEMBER);
 }
 
 /** A certificate's issue time. notBefore is backdated for clocks that are behind. */

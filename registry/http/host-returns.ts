@@ -3,7 +3,7 @@
 import type { Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { STORE_RETRY_MS } from "../../agent/io/state-files.ts";
-import { recordHostReturn } from "../changes/host-changes.ts";
+import { type HostReturn, recordHostReturn } from "../changes/host-changes.ts";
 import type { Mesh } from "../changes/mesh.ts";
 import { StoreDiskFault } from "../store/store.ts";
 
@@ -26,9 +26,9 @@ export class HostReturns {
    * See recordHostReturn(). Resolves to false if the host was removed meanwhile. Rejects if the
    * store is unavailable for another reason than its disk.
    */
-  async record(host: string, issuedAtMs: number | undefined, from: string): Promise<boolean> {
+  async record(host: string, returned: HostReturn, from: string): Promise<boolean> {
     const { mesh, timers, log } = this.#deps;
-    const change = recordHostReturn(host, issuedAtMs, from);
+    const change = recordHostReturn(host, returned, from);
     try {
       return (await mesh.changeHosts(`host/${host}`, change)).ok;
     } catch (cause) {

@@ -84,6 +84,11 @@ export interface HostRecord extends HostSettings {
    * it.
    */
   readonly memberSinceMs: number;
+  /**
+   * Certificates that were issued earlier are rejected too. Each return with an invalid certificate
+   * sets it (ADR 55). Unlike a new `memberSinceMs`, it ends no membership.
+   */
+  readonly minIssuedAtMs?: number;
   /** Absent: it joined with a single-host token. */
   readonly group?: HostGroup;
   /** Its latest step of `meshctl adopt --apply`. */
@@ -473,6 +478,9 @@ function hostOfSingleUse(
     joinedAtMs: use.atMs,
     ...settingsOf(token, before),
     memberSinceMs: before?.memberSinceMs ?? memberSince(use.atMs),
+    ...(before?.minIssuedAtMs === undefined
+      ? {}
+      : { minIssuedAtMs: Math.min(before.minIssuedAtMs, use.atMs) }),
   });
 }
 

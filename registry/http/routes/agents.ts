@@ -318,7 +318,7 @@ async function issueToReturning(
           "this server has just started, and waits for running hosts to reconnect first",
         )
       : refuse(c, 401, "not_a_host", found.error.why, NEW_TOKEN);
-  const { host, issuedAtMs }: Returning = found.value;
+  const { host, ...returned }: Returning = found.value;
   const { remoteAddress } = c.env;
   if (!body.ok) return body.error;
   const [csr = "", ...others] = body.value.csrs;
@@ -330,7 +330,7 @@ async function issueToReturning(
       hint: "renew only that certificate first, then the others",
     });
   // Audited, because a clone of this host's disk would return the same way.
-  const isMember = await returns.record(host.name, issuedAtMs, whereText(remoteAddress));
+  const isMember = await returns.record(host.name, returned, whereText(remoteAddress));
   if (!isMember) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // removed meanwhile
   const { identity, certificates } = issued.value;
   const trustBundle = deps.issuer.trustBundle;
