@@ -1,15 +1,16 @@
 // Tests how the config server validates, stores and distributes changes to resources and hosts.
 
-import { beforeEach, describe, expect, test } from "bun:test";
+import { beforeEach, describe, expect, spyOn, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { parseAllDocuments } from "yaml";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { UnitBody } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import { Hub } from "../push/hub.ts";
 import { SqliteStore } from "../store/sqlite.ts";
-import { StoreUnavailable } from "../store/store.ts";
+import { keyOf, StoreUnavailable } from "../store/store.ts";
 import { Mesh } from "./mesh.ts";
 import { TOO_MUCH_WORK, WorkLimit } from "./work-limit.ts";
 
@@ -88,6 +89,23 @@ test("every example of the documentation is accepted after the workloads it is a
   // None of its hosts has joined.
   const warnings = [{ path: "spec.to", reason: "has no endpoint yet, so it gets no request" }];
   expect(await apply(example("rollout"))).toMatchObject({ ok: true, value: { warnings } });
+});
+
+test("apply does not report a policy as unchanged because of a stale replica", async () => {
+  const documents = [denyAll("none", "default")];
+  await apply(documents);
+  const stale = await store.state();
+  await mesh.remove(keyOf(stale.resources[0]?.document as ResourceDocument), "ann");
+  spyOn(store, "state").mockResolvedValueOnce(stale);
+  expect(await apply(documents)).toMatchObject({ value: { results: [{ change: "created" }] } });
+});
+
+test("apply fails on a store that was rolled back, even if it changes nothing", async () => {
+  const documents = [denyAll("none", "default")];
+  await apply(documents);
+  await store.expectAtLeast({ epoch: 5, version: 9 });
+  await expect(apply(documents)).rejects.toThrow("restored from a backup");
+  expect(await apply(documents, true)).toMatchObject({ ok: true });
 });
 
 test("a change that the compiler rejects is not stored, and the error names the resource and the field", async () => {

@@ -21,6 +21,7 @@ import { isRollout, type RolloutUpdate, withStatuses } from "../model/rollout-st
 import { asSentToAgents, selectionProblems } from "../model/selected-hosts.ts";
 import type { Hub } from "../push/hub.ts";
 import type { MeshSessions } from "../push/mesh-sessions.ts";
+import { isBefore } from "../store/rollback.ts";
 import { withRows } from "../store/sorted-rows.ts";
 import type {
   Access,
@@ -378,11 +379,15 @@ export class Mesh {
     by: { readonly user: string; readonly isDryRun: boolean },
     compute: (state: MeshState) => Result<Computed, Refusal>,
   ): Promise<Result<ApplyResponse, Refusal>> {
-    const { clock, timers, hub } = this.#deps;
+    const { clock, timers, hub, store } = this.#deps;
     const waitMs = this.#yieldUntilMs - clock.nowMs();
     if (waitMs > 0 && hub.hasPeers && timers !== undefined)
       await new Promise<void>((resolve) => timers.after(waitMs, resolve));
-    return this.#commitChange(by, compute);
+    const first = await this.#commitChange(by, compute);
+    if (!first.ok || by.isDryRun || !isAllUnchanged(first.value)) return first;
+    // No commit has checked this result against the store, and the replica may be stale.
+    const isStale = isBefore(first.value, await store.confirmedPosition());
+    return isStale ? this.#commitChange(by, compute) : first;
   }
 
   async #commitChange(
@@ -551,6 +556,9 @@ function undoPlan(undone: RecordedChange | undefined, state: MeshState) {
     lines: pending.length === 0 ? [] : [`undo version ${undone?.version}`],
   });
 }
+
+const isAllUnchanged = ({ results }: ApplyResponse): boolean =>
+  results.length > 0 && results.every(({ change }) => change === "unchanged");
 
 function changeOf(
   before: ResourceDocument | undefined,

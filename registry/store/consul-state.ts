@@ -137,6 +137,11 @@ export class ConsulState {
     return this.#loaded;
   }
 
+  /** Updates the replica from Consul. Rejects with StoreUnavailable. */
+  async refresh(): Promise<void> {
+    await this.#serial.run(() => withStoreErrors(this.#refresh(), "nothing was stored"));
+  }
+
   /** Reads Consul first, because another server may have written the position a moment ago. */
   async expectAtLeast(position: Position): Promise<void> {
     if (!isBefore(laterOf(this.#expected, this.#loaded.head), position)) return;

@@ -58,6 +58,11 @@ export class ConsulStore implements Store {
     return Promise.resolve({ epoch, version });
   }
 
+  async confirmedPosition(): Promise<Position> {
+    await this.#state.refresh();
+    return this.position();
+  }
+
   expectAtLeast(position: Position): Promise<void> {
     return this.#state.expectAtLeast(position);
   }

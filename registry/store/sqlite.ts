@@ -146,6 +146,10 @@ export class SqliteStore implements Store {
     return Promise.resolve(this.#position());
   }
 
+  confirmedPosition(): Promise<Position> {
+    return this.rollback === undefined ? this.position() : Promise.reject(this.rollback);
+  }
+
   expectAtLeast(position: Position): Promise<void> {
     const found = this.#position();
     if (isBefore(found, position))

@@ -318,6 +318,8 @@ export type ExchangeTopic = "rollouts" | "servers";
 /** Writes, and reads of data that is not in memory, reject with StoreUnavailable. */
 export interface Store {
   position(): Promise<Position>;
+  /** Like position(), but first updates this server's replica. Rejects after a rollback. */
+  confirmedPosition(): Promise<Position>;
   state(): Promise<MeshState>;
   /**
    * Records evidence that the store once held this position. While the store is older, it rejects

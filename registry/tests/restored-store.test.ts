@@ -134,6 +134,7 @@ test("running, restarted and rebuilt servers all notice a restored Consul, and o
   await consul.snapshot("restore");
 
   await expectRolledBack(running);
+  expect((await deny(running, "lost")).status).toBe(503); // although its replica has this policy
   await eventually("the server logs the restore", () =>
     errors.some((one) => one.includes("rolled back")),
   );
