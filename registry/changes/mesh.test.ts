@@ -415,7 +415,8 @@ test("concurrent applies are all stored, each as its own version", async () => {
   const applied = await Promise.all(
     Array.from({ length: 20 }, (_, i) => apply([workload(`w${i}`, ["a"])])),
   );
-  expect(applied.map((a) => (a.ok ? a.value.version : 0))).toEqual(
+  // Validation yields to the event loop by real time, so the order of the commits varies.
+  expect(applied.map((a) => (a.ok ? a.value.version : 0)).sort((a, b) => a - b)).toEqual(
     Array.from({ length: 20 }, (_, i) => i + 1),
   );
   expect((await store.state()).resources).toHaveLength(20);
