@@ -84,6 +84,11 @@ export interface HostRecord extends HostSettings {
    * it.
    */
   readonly memberSinceMs: number;
+  /**
+   * Certificates that were issued earlier are rejected too. Each return with an invalid certificate
+   * sets it (ADR 55). Unlike a new `memberSinceMs`, it ends no membership.
+   */
+  readonly minIssuedAtMs?: number;
   /** Absent: it joined with a single-host token. */
   readonly group?: HostGroup;
   /** Its latest step of `meshctl adopt --apply`. */
@@ -313,6 +318,8 @@ export type ExchangeTopic = "rollouts" | "servers";
 /** Writes, and reads of data that is not in memory, reject with StoreUnavailable. */
 export interface Store {
   position(): Promise<Position>;
+  /** Like position(), but first updates this server's replica. Rejects after a rollback. */
+  confirmedPosition(): Promise<Position>;
   state(): Promise<MeshState>;
   /**
    * Records evidence that the store once held this position. While the store is older, it rejects
@@ -473,6 +480,9 @@ function hostOfSingleUse(
     joinedAtMs: use.atMs,
     ...settingsOf(token, before),
     memberSinceMs: before?.memberSinceMs ?? memberSince(use.atMs),
+    ...(before?.minIssuedAtMs === undefined
+      ? {}
+      : { minIssuedAtMs: Math.min(before.minIssuedAtMs, use.atMs) }),
   });
 }
 
