@@ -1,11 +1,13 @@
 // Stores the OpenID provider's settings, role bindings and user sessions as sealed secrets. So all
 // servers share them, and readers of Consul cannot see them.
+
 import type { Binding, ProviderRequest } from "../../agent/api/operator/oidc.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { Vault } from "../ca/vault.ts";
+import { AUDIT_PREFIX } from "../store/audit-classes.ts";
 import type { AccessChange, SealedSecret, Store } from "../store/store.ts";
 import { boundRoles, type OidcUser } from "./oidc-user.ts";
 
@@ -109,7 +111,7 @@ export class SessionStore {
       const surplus = own.slice(0, 1 - SESSIONS_PER_USER_MAX);
       const ended = all.filter((one) => one.expiresAtMs <= atMs || surplus.includes(one));
       if (all.length - ended.length >= USER_SESSIONS_MAX) return err("too_many");
-      const action = `log in to the ${isPage ? "page" : "CLI"} from ${from} as ${user.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
+      const action = `${AUDIT_PREFIX.logIn}to the ${isPage ? "page" : "CLI"} from ${from} as ${user.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
       return ok<AccessChange>({
         ...NO_CHANGE,
         putSecrets: [this.#seal(keyOf(token), session)],
@@ -126,7 +128,11 @@ export class SessionStore {
   async end(token: string): Promise<boolean> {
     const session = this.#open<Session>(await this.#deps.store.secret(keyOf(token)));
     if (session === undefined) return false;
-    const change = { removeSecrets: [keyOf(token)], user: session.name, actions: ["log out"] };
+    const change = {
+      removeSecrets: [keyOf(token)],
+      user: session.name,
+      actions: [AUDIT_PREFIX.logOut],
+    };
     await this.#deps.changeAccess(() =>
       ok({ ...NO_CHANGE, ...change, atMs: this.#deps.clock.wallMs() }),
     );

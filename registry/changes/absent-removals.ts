@@ -5,7 +5,7 @@
 import type { Log } from "../../agent/base/log.ts";
 import type { Publication } from "../model/units.ts";
 import type { Hub } from "../push/hub.ts";
-import { AUDIT_PREFIX } from "../store/routine-records.ts";
+import { AUDIT_PREFIX } from "../store/audit-classes.ts";
 import type { Store } from "../store/store.ts";
 
 /** Bounds the audit read of a server that is far behind. */

@@ -1,7 +1,7 @@
 // Describes and applies a change to a source's discovered services and tasks, before it is stored.
 // Pure.
 import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
-import { AUDIT_PREFIX } from "../store/routine-records.ts";
+import { AUDIT_PREFIX } from "../store/audit-classes.ts";
 import { withRows } from "../store/sorted-rows.ts";
 import type { DiscoveredChange, MeshState } from "../store/store.ts";
 

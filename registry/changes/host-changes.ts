@@ -2,7 +2,7 @@
 // transaction. A result of undefined means that the host does not exist; no audit line means no
 // change.
 
-import { AUDIT_PREFIX } from "../store/routine-records.ts";
+import { AUDIT_INFIX, AUDIT_PREFIX } from "../store/audit-classes.ts";
 import type { HostRecord, HostSettings } from "../store/store.ts";
 
 export interface HostChange {
@@ -146,6 +146,6 @@ export const recordHostReturn = (
   changing(name, (host) => ({
     putHosts: [{ ...host, memberSinceMs: Math.max(host.memberSinceMs, issuedAtMs ?? 0) }],
     actions: [
-      `host ${name} came back from ${from} with ${issuedAtMs === undefined ? "a certificate from the future" : "an expired certificate"}`,
+      `host ${name}${AUDIT_INFIX.cameBack}from ${from} with ${issuedAtMs === undefined ? "a certificate from the future" : "an expired certificate"}`,
     ],
   }));

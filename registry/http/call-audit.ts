@@ -1,13 +1,15 @@
 // Writes an audit record when an operator reads individual recorded requests, in the dashboard or
 // with `meshctl explain ID` (ADR 93).
+
 import type { Context } from "hono";
 import type { Clock } from "../../agent/base/clock.ts";
 import { ok } from "../../agent/base/result.ts";
 import type { Mesh } from "../changes/mesh.ts";
+import { AUDIT_PREFIX } from "../store/audit-classes.ts";
 import { tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 
-const AUDIT_LINE = "read recorded and refused calls, for up to an hour";
+const AUDIT_LINE = `${AUDIT_PREFIX.read}recorded and refused calls, for up to an hour`;
 
 export interface CallAuditDeps {
   readonly mesh: Pick<Mesh, "changeAccess">;

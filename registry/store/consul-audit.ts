@@ -2,9 +2,9 @@
 // version. A long record (an apply of thousands of documents) is written first as separate parts,
 // which the record then references.
 //
-// Operators' records are copied under a second prefix, where churn of hosts and tasks cannot evict
-// them. The resources saved for undo have a third prefix, so that
-// reading the audit log does not load them.
+// Each retention class (audit-classes.ts) has copies under its own prefix, where other records
+// cannot evict them. The resources saved for undo have another prefix, so that reading the audit
+// log does not load them.
 import * as z from "zod";
 import { matchesAuditFilter } from "../../agent/api/operator/audit.ts";
 import {
@@ -12,10 +12,10 @@ import {
   type KvOperation,
   TRANSACTION_OPERATIONS_MAX,
 } from "../consul/client.ts";
+import { AUDIT_CLASSES, type AuditClass, auditClassOf } from "./audit-classes.ts";
 import { readAuditLine } from "./audit-line.ts";
 import { numberOf, type PartName, padded, parseJson } from "./consul-pages.ts";
 import type { ConsulParts } from "./consul-parts.ts";
-import { isRoutine } from "./routine-records.ts";
 import type { Sealer } from "./seal.ts";
 import {
   type AuditDetail,
@@ -26,15 +26,15 @@ import {
 } from "./store.ts";
 
 /**
- * Older records are dropped to bound Consul's data. The same number of operators' records is
- * retained in addition.
+ * Older records are dropped to bound Consul's data. The same number is retained of each class in
+ * addition.
  */
 export const AUDIT_VERSIONS_MAX = 2_000;
 /** An inline record must fit into one transaction with its copy, the undo data and the head. */
 const INLINE_CHARS_MAX = 32_768;
 /**
- * After this many copies, a write also deletes the oldest ones. A transaction is limited to 64
- * operations.
+ * After this many copies of a class, a write also deletes its oldest ones. A transaction is limited
+ * to 64 operations.
  */
 const TRIM_EVERY = 32;
 const TRIMMED_MAX = 48;
@@ -76,14 +76,14 @@ interface AuditDeps {
 
 export class ConsulAudit {
   readonly #recordsPrefix: string;
-  readonly #copiesPrefix: string;
+  readonly #copiesPrefix: (auditClass: AuditClass) => string;
   readonly #undoPrefix: string;
   readonly #deps: AuditDeps;
-  #copyCount = 0;
+  readonly #copyCounts = new Map<AuditClass, number>();
 
   constructor(prefix: string, deps: AuditDeps) {
     this.#recordsPrefix = `${prefix}/audit/`;
-    this.#copiesPrefix = `${prefix}/operators-audit/`;
+    this.#copiesPrefix = (auditClass) => `${prefix}/${auditClass}-audit/`;
     this.#undoPrefix = `${prefix}/undo-edits/`;
     this.#deps = deps;
   }
@@ -100,6 +100,7 @@ export class ConsulAudit {
         ? text
         : JSON.stringify({ parts: await this.#long(text, entry, attempt) });
     const old = version - AUDIT_VERSIONS_MAX;
+    const auditClass = auditClassOf(entry);
     const set = (keyPrefix: string): KvOperation => {
       const key = keyPrefix + padded(version);
       return { verb: "set", key, value: this.#deps.sealer.seal(key, stored) };
@@ -107,7 +108,9 @@ export class ConsulAudit {
     return [
       set(this.#recordsPrefix),
       ...(old > 0 ? [{ verb: "delete", key: this.#recordsPrefix + padded(old) } as const] : []),
-      ...(isRoutine(entry) ? [] : [set(this.#copiesPrefix), ...(await this.#trim())]),
+      ...(auditClass === undefined
+        ? []
+        : [set(this.#copiesPrefix(auditClass)), ...(await this.#trim(auditClass))]),
       ...(sealedEdits === undefined ? [] : await this.#undoOperations(sealedEdits, version)),
     ];
   }
@@ -128,19 +131,26 @@ export class ConsulAudit {
     return this.#opened(this.#undoPrefix + padded(version));
   }
 
-  async #trim(): Promise<readonly KvOperation[]> {
-    if (this.#copyCount++ % TRIM_EVERY !== 0) return [];
-    const keys = [...(await this.#deps.consul.keysBelow(this.#copiesPrefix))].sort();
+  async #trim(auditClass: AuditClass): Promise<readonly KvOperation[]> {
+    const count = this.#copyCounts.get(auditClass) ?? 0;
+    this.#copyCounts.set(auditClass, count + 1);
+    if (count % TRIM_EVERY !== 0) return [];
+    const keys = [...(await this.#deps.consul.keysBelow(this.#copiesPrefix(auditClass)))].sort();
     const surplus = keys.slice(0, -AUDIT_VERSIONS_MAX).slice(0, TRIMMED_MAX);
     return surplus.map((key) => ({ verb: "delete", key }));
   }
 
+  async #keysOfCopies(): Promise<string[]> {
+    const lists = AUDIT_CLASSES.map((one) => this.#deps.consul.keysBelow(this.#copiesPrefix(one)));
+    return (await Promise.all(lists)).flat();
+  }
+
   /** The key of each version's record, or else of its copy. Oldest first. */
   async #keysAfter(version: number): Promise<string[]> {
-    const keyPrefixes = [this.#copiesPrefix, this.#recordsPrefix];
-    const lists = await Promise.all(
-      keyPrefixes.map((keyPrefix) => this.#deps.consul.keysBelow(keyPrefix)),
-    );
+    const lists = await Promise.all([
+      this.#keysOfCopies(),
+      this.#deps.consul.keysBelow(this.#recordsPrefix),
+    ]);
     return [...new Map(lists.flat().map((key) => [versionOf(key), key]))]
       .filter(([one]) => one > version)
       .sort(([a], [b]) => a - b)
@@ -149,9 +159,11 @@ export class ConsulAudit {
 
   /** Imports the records of versions from before the first one written here. */
   async adopt(entries: readonly AdoptedEntry[], attempt: string): Promise<void> {
-    const ofOperators = entries.filter((entry) => !isRoutine(entry));
+    const classes = AUDIT_CLASSES.map((one) =>
+      entries.filter((entry) => auditClassOf(entry) === one),
+    );
     const recent = [
-      ...new Set([ofOperators, entries].flatMap((some) => some.slice(-AUDIT_VERSIONS_MAX))),
+      ...new Set([...classes, entries].flatMap((some) => some.slice(-AUDIT_VERSIONS_MAX))),
     ];
     for (let from = 0; from < recent.length; from += CONCURRENT_WRITES) {
       const some = recent.slice(from, from + CONCURRENT_WRITES);
@@ -208,7 +220,7 @@ export class ConsulAudit {
   /** Removes the parts of records that have been dropped. */
   async sweep(version: number): Promise<void> {
     const names = await this.#deps.parts.names("audit-part");
-    const copied = new Set((await this.#deps.consul.keysBelow(this.#copiesPrefix)).map(versionOf));
+    const copied = new Set((await this.#keysOfCopies()).map(versionOf));
     const old = names.filter(
       (name) => numberOf(name) <= version - AUDIT_VERSIONS_MAX && !copied.has(numberOf(name)),
     );

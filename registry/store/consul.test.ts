@@ -4,7 +4,11 @@ import { randomBytes } from "node:crypto";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
+import {
+  AUDITED_CHANGES,
+  expectBoundOfKeptEdits,
+  storeContract,
+} from "../../test/contract/store.contract.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { ConsulStore } from "./consul.ts";
@@ -269,6 +273,20 @@ test("churn of hosts and tasks evicts no operator's record, also a long one afte
   expect(await again.auditAfter(0, 9)).toMatchObject({ records: [{ action: long }], wholeFrom: 3 });
   expect(await again.audit(9)).toMatchObject([{ user: "ann" }]);
   await again.close();
+});
+
+test("versions without audit records evict only status records", async () => {
+  const audit = AUDITED_CHANGES.map(({ user, action }, i) => ({
+    version: i + 1,
+    user,
+    actions: [action],
+    atMs: 1,
+  }));
+  const position = { epoch: 7, version: AUDIT_VERSIONS_MAX };
+  const store = await open(newPrefix(), { first: () => ({ position, rows: [], audit }) });
+  for (const i of audit.keys()) await store.commit(put(AUDIT_VERSIONS_MAX + i));
+  expect((await store.auditAfter(0, 9)).records).toMatchObject(AUDITED_CHANGES.slice(0, -1));
+  await store.close();
 });
 
 test("a read of the audit fetches many versions per Consul request, and omits forged ones", async () => {

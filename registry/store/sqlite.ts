@@ -5,10 +5,10 @@ import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlit
 import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
 import { assert } from "../../agent/base/assert.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import { AUDIT_CLASSES, auditClassOf } from "./audit-classes.ts";
 import { CHANGES_START, readAuditLine } from "./audit-line.ts";
 import { planJoins } from "./joins.ts";
 import { isBefore, StoreRolledBack } from "./rollback.ts";
-import { isRoutine } from "./routine-records.ts";
 import { SqliteState } from "./sqlite-state.ts";
 import type {
   Access,
@@ -40,11 +40,18 @@ import {
 } from "./store.ts";
 
 /**
- * The store retains this many audit lines, rounded up to whole versions, plus as many of operators'
- * lines.
+ * The store retains this many audit lines, rounded up to whole versions, plus as many of each
+ * class (audit-classes.ts).
  */
 export const AUDIT_RECORDS_MAX = 10_000;
-const SCHEMA_VERSION = 4;
+const SCHEMA_VERSION = 5;
+
+/** The table `audit` has the latest lines of all kinds. These have a copy of one class each. */
+const CLASS_TABLES = AUDIT_CLASSES.map((one) => `${one}_audit`);
+const auditTable = (name: string): string => `
+create table ${name} (id integer primary key autoincrement, version integer not null,
+  at_ms integer not null, user text not null, action text not null) strict;
+create index ${name}_version on ${name} (version);`;
 
 const SCHEMA = `
 create table position (id integer primary key check (id = 0), epoch integer not null, version integer not null) strict;
@@ -55,13 +62,7 @@ create table token (secret_sha256 text primary key, record text not null, expire
 create table operator (name text primary key, record text not null) strict, without rowid;
 create table allocation (service text primary key, idx integer not null unique, freed_at_ms integer,
   source text) strict, without rowid;
-create table audit (id integer primary key autoincrement, version integer not null, at_ms integer not null,
-  user text not null, action text not null) strict;
-create index audit_version on audit (version);
--- A copy of the operators' lines, which churn of hosts cannot evict.
-create table operators_audit (id integer primary key autoincrement, version integer not null,
-  at_ms integer not null, user text not null, action text not null) strict;
-create index operators_audit_version on operators_audit (version);
+${["audit", ...CLASS_TABLES].map(auditTable).join("")}
 create table undo_edits (version integer primary key, sealed text not null) strict;
 create table discovered (name text primary key, record text not null) strict, without rowid;
 create table task (name text primary key, record text not null) strict, without rowid;
@@ -72,8 +73,9 @@ create index host_group on host (json_extract(record, '$.group.name'));
 /** In the statements below, ?1 is CHANGES_START, and ?2 is 1 if the changed fields are wanted. */
 const SUMMARY = "substr(action, 1, instr(action || ?1, ?1) - 1)";
 const AUDIT_COLUMNS = `id, version, at_ms, user, iif(?2, action, ${SUMMARY}) as line`;
-const WHOLE_AUDIT = `(select * from operators_audit where version < (select version from audit order by id limit 1)
-  union all select * from audit)`;
+const evictedFrom = (table: string): string =>
+  `select * from ${table} where version < (select version from audit order by id limit 1)`;
+const WHOLE_AUDIT = `(${CLASS_TABLES.map(evictedFrom).join(" union all ")} union all select * from audit)`;
 
 interface RecordRow {
   readonly record: string;
@@ -218,7 +220,8 @@ export class SqliteStore implements Store {
 
   #record(change: Pick<Commit, "user" | "actions" | "atMs">, version: number): void {
     const { user, atMs } = change;
-    for (const table of isRoutine(change) ? ["audit"] : ["audit", "operators_audit"]) {
+    const auditClass = auditClassOf(change);
+    for (const table of auditClass === undefined ? ["audit"] : ["audit", `${auditClass}_audit`]) {
       const insert = `insert into ${table} (version, at_ms, user, action) values (?, ?, ?, ?)`;
       for (const action of change.actions) this.#run(insert, [version, atMs, user, action]);
       // Whole versions only: an export numbers the records within each version.

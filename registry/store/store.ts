@@ -12,7 +12,7 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { AUDIT_PREFIX } from "./routine-records.ts";
+import { AUDIT_INFIX, AUDIT_PREFIX } from "./audit-classes.ts";
 
 /**
  * `epoch` rises when the whole state is replaced, and `version` with every change that agents can
@@ -215,7 +215,8 @@ export interface AuditSpan {
   /** Version ranges in which no record has been lost, oldest first. */
   readonly ranges: readonly (readonly [from: number, to: number])[];
   /**
-   * Before this version, the store retains only operators' records. Absent: it has dropped none.
+   * Before this version, the store retains only the copies of each class (audit-classes.ts).
+   * Absent: it has dropped none.
    */
   readonly wholeFrom?: number | undefined;
   /** The store has no later records. */
@@ -523,4 +524,4 @@ function settingsOf(token: HostSettings, before: HostSettings | undefined): Host
 export const joinLine = ({ name, group }: HostRecord): string =>
   group === undefined
     ? `${AUDIT_PREFIX.joinHost}${name}`
-    : `${AUDIT_PREFIX.joinHost}${name} to group ${group.name} with token ${group.tokenId}`;
+    : `${AUDIT_PREFIX.joinHost}${name}${AUDIT_INFIX.group}${group.name} with token ${group.tokenId}`;

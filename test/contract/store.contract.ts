@@ -25,7 +25,7 @@ const document = (name: string, spec: unknown = {}): ResourceDocument => ({
   metadata: { name, namespace: "default" },
   spec,
 });
-const change = (expectVersion: number, parts: Partial<Commit> = {}): Commit => ({
+export const change = (expectVersion: number, parts: Partial<Commit> = {}): Commit => ({
   expectVersion,
   put: [],
   remove: [],
@@ -49,6 +49,15 @@ const TOKEN: TokenRecord = {
   expiresAtMs: 10_000,
 };
 const use = { secretSha256: "aa", host: "vm-1", atMs: 5000, observedAddress: "10.0.0.7" };
+
+/** One audit record of each retention class, and last a status record. */
+export const AUDITED_CHANGES = [
+  { user: "ann", action: "apply AuthorizationPolicy shop/x" },
+  { user: "bob", action: "read recorded and refused calls, for up to an hour" },
+  { user: "host/db", action: "host db came back from 10.0.0.7 with an expired certificate" },
+  { user: "ann", action: "join host web-1 to group web with token 1" },
+  { user: "host/db", action: "shop/db is ready on host db" },
+];
 
 let store: Store;
 

@@ -57,7 +57,7 @@ export interface AuditPage {
   readonly missing: readonly (readonly [from: number, to: number])[];
   /**
    * Gaps before this version are due to retention: for older versions the store keeps only
-   * operators' records. Absent: unknown, or no such gaps.
+   * the latest records of each retention class. Absent: unknown, or no such gaps.
    */
   readonly wholeFrom?: number | undefined;
 }

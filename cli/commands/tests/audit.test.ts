@@ -119,9 +119,9 @@ test("versions without records are not a gap, and a line truncated by a crash lo
   expect(JSON.parse(last)).toMatchObject({ action: "between" });
 });
 
-test("churn of hosts evicts no operator's record, and the export reports the lost ones once", async () => {
+test("churn evicts no operator's record, and the export reports the lost ones once", async () => {
   await mesh.registry.close();
-  const [churn, applied] = ["join host web-1 to group web", "apply AuthorizationPolicy shop/x"];
+  const [churn, applied] = ["discover web: 2 endpoints", "apply AuthorizationPolicy shop/x"];
   await mesh.changeStore(4, (i) => [i % 2 === 0 ? churn : applied]);
   await mesh.changeStore(1, () => Array.from({ length: 10_000 }, () => "ready"), "host/web-1");
   await mesh.restart();

@@ -1,23 +1,21 @@
 // In-memory index of the audit log's lines by version. The first read loads the whole log, and
-// later reads only the newer versions. A full read takes about 65 requests to Consul, and more with
-// long records.
+// later reads only the newer versions. A full read takes up to 160 requests to Consul, and more
+// with long records.
 import type { ChangeRow } from "../../../agent/api/operator/page-views.ts";
 import { Serial } from "../../../agent/base/serial.ts";
-import { isRoutine } from "../../store/routine-records.ts";
+import { AUDIT_CLASSES, type AuditClass, auditClassOf } from "../../store/audit-classes.ts";
 import { type AuditRecord, type Store, StoreUnavailable } from "../../store/store.ts";
 
-/**
- * Limit on operators' lines. Hosts and sources have a separate limit of the same size, so that
- * churn evicts no operator's change.
- */
+/** Limit on the lines of each retention class, and on those without a class. */
 const LINES_MAX = 10_000;
+/** Covers all that a store retains, with room for its rounding to whole versions. */
+const READ_MAX = (AUDIT_CLASSES.length + 2) * LINES_MAX;
 const LINE_CHARS_MAX = 400;
 /** After more new versions than this, one read of the whole audit is cheaper. */
 const STEP_VERSIONS_MAX = 500;
 
 export interface IndexedChange extends Omit<ChangeRow, "lineCount"> {
-  /** True if the change was not made by an operator. */
-  readonly isRoutine: boolean;
+  readonly auditClass: AuditClass | undefined;
 }
 
 export interface ChangeList {
@@ -59,12 +57,12 @@ export class ChangeIndex {
     const isStep = behind > 0 && behind <= STEP_VERSIONS_MAX;
     const records = isStep
       ? (await this.#store.auditAfter(last.version, behind)).records
-      : (await this.#store.audit(3 * LINES_MAX)).toReversed();
+      : (await this.#store.audit(READ_MAX)).toReversed();
     const fresh = changesOf(records.filter(({ version }) => version <= now.version)).reverse();
-    const lines = new Map<boolean, number>();
+    const lines = new Map<AuditClass | undefined, number>();
     this.#changes = [...fresh, ...(isStep ? this.#changes : [])].filter((one) => {
-      const before = lines.get(one.isRoutine) ?? 0;
-      lines.set(one.isRoutine, before + one.lines.length);
+      const before = lines.get(one.auditClass) ?? 0;
+      lines.set(one.auditClass, before + one.lines.length);
       return before < LINES_MAX;
     });
     this.#read = now;
@@ -77,7 +75,7 @@ function changesOf(records: readonly AuditRecord[]): IndexedChange[] {
     const { user, atMs } = all[0] as AuditRecord;
     // A copy, because a substring would keep the whole stored record in memory.
     const lines = all.map(({ action }) => Buffer.from(action.slice(0, LINE_CHARS_MAX)).toString());
-    return { version, user, atMs, lines, isRoutine: isRoutine({ user, actions: lines }) };
+    return { version, user, atMs, lines, auditClass: auditClassOf({ user, actions: lines }) };
   });
 }
 

@@ -1,5 +1,6 @@
 // Builds the dashboard's data on recent changes: the audit log by version, and one version with its
 // diffs and undo command.
+
 import type {
   ChangePage,
   ChangesPage,
@@ -17,6 +18,7 @@ import {
 } from "../../changes/undo-log.ts";
 import type { Edit } from "../../model/edits.ts";
 import { resourceNameOf } from "../../model/resource-reach.ts";
+import { isRoutine } from "../../store/audit-classes.ts";
 import type { AuditRecord, MeshState, Store } from "../../store/store.ts";
 import { type ChangeIndex, changeRow } from "./change-index.ts";
 import { comparableText } from "./resource-text.ts";
@@ -57,7 +59,7 @@ export async function changesPage(
   const has = (line: string): boolean => line.toLowerCase().includes(wanted);
   const found = all
     .values()
-    .filter((one) => one.version < before && (isAll || !one.isRoutine))
+    .filter((one) => one.version < before && (isAll || !isRoutine(one.auditClass)))
     .filter(({ user, lines }) => has(user) || lines.some(has))
     .take(PAGE_CHANGES + 1)
     .toArray();

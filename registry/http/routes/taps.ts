@@ -1,6 +1,7 @@
 // API routes for `meshctl tap` and `meshctl logs` (agent/api/session/taps.ts, ADR 90). The
 // server stores no state for a tap. A sealed ticket proves that the tap was audited. The operator's
 // token and roles are rechecked at each poll.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { mayTap, tapperOf } from "../../../agent/api/operator/roles.ts";
@@ -24,6 +25,7 @@ import { meshDirectory } from "../../diagnose/explain-mesh.ts";
 import { planTap, type TapPlan } from "../../diagnose/tap-plan.ts";
 import type { Hub } from "../../push/hub.ts";
 import { charsOf, parseRecord } from "../../push/tap-message.ts";
+import { AUDIT_PREFIX } from "../../store/audit-classes.ts";
 import { bounded, refuse, tooSoon } from "../errors.ts";
 import type { Limits } from "../limits.ts";
 import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
@@ -151,7 +153,8 @@ function permittedPlan(
 
 function auditLine(target: string, request: TapRequest): string {
   const { kind, side, target: _target, nonce: _nonce, ...options } = request;
-  return `${kind === "tap" ? "tap" : "read logs of"} ${target} (${side}) for up to an hour: ${JSON.stringify(options)}`;
+  const verb = kind === "tap" ? AUDIT_PREFIX.tap : `${AUDIT_PREFIX.read}logs of `;
+  return `${verb}${target} (${side}) for up to an hour: ${JSON.stringify(options)}`;
 }
 
 /**

@@ -1,0 +1,72 @@
+// Sorts audit records into retention classes. The rule: a record evicts only records of its own
+// class. The stores keep the latest records of all kinds, and a bounded copy of each class. Status
+// records (readiness, addresses, discovery, Rollout steps, ACME) have no class and no copy.
+
+/**
+ *   operators  operators' changes
+ *   access     logins, taps and reads of individual requests, which need no right to write
+ *   hosts      joins with a single-host token, and returns with an expired certificate
+ *   scaling    joins with a group token and removals for absence, which autoscaling repeats
+ *
+ * The names are part of the stores' table names and keys.
+ */
+export const AUDIT_CLASSES = ["operators", "access", "hosts", "scaling"] as const;
+export type AuditClass = (typeof AUDIT_CLASSES)[number];
+
+/**
+ * The first words of the audit lines that code reads back. They are a stored format: a change makes
+ * existing records unrecognizable.
+ */
+export const AUDIT_PREFIX = {
+  joinHost: "join host ",
+  removeHost: "remove host ",
+  discover: "discover ",
+  forget: "forget ",
+  logIn: "log in ",
+  logOut: "log out",
+  tap: "tap ",
+  read: "read ",
+} as const;
+/** The words that follow the host's name in an audit line. Also a stored format. */
+export const AUDIT_INFIX = { group: " to group ", cameBack: " came back " } as const;
+
+/**
+ * Operator names have no slash. The exception is `server/root`: root on the server's own machine.
+ */
+const MACHINE = /^(?:host\/|server\/(?!root$))/;
+/** The server advances Rollouts under a name that an operator could also have. */
+const ROLLOUT_AUTHOR = "rollout";
+const RETURN = new RegExp(`^host \\S+${AUDIT_INFIX.cameBack}`);
+
+/** The author and the audit lines of one version. */
+interface AuditedChange {
+  readonly user: string;
+  readonly actions: readonly string[];
+}
+
+/** Undefined: the version has only status records, or no records. */
+export function auditClassOf({ user, actions }: AuditedChange): AuditClass | undefined {
+  const found = new Set(actions.map((line) => classOfLine(user, line)));
+  return AUDIT_CLASSES.find((one) => found.has(one));
+}
+
+/**
+ * The author alone does not decide. A join's author is the token's creator, and the Consul source
+ * has a name that an operator could also have.
+ */
+function classOfLine(user: string, line: string): AuditClass | undefined {
+  const { joinHost, removeHost, discover, forget, logIn, logOut, tap, read } = AUDIT_PREFIX;
+  const startsWith = (...prefixes: string[]) => prefixes.some((one) => line.startsWith(one));
+  if (startsWith(joinHost)) return line.includes(AUDIT_INFIX.group) ? "scaling" : "hosts";
+  if (MACHINE.test(user)) {
+    if (startsWith(removeHost)) return "scaling";
+    return RETURN.test(line) ? "hosts" : undefined;
+  }
+  if (startsWith(discover, forget) || (user === ROLLOUT_AUTHOR && startsWith("Rollout ")))
+    return undefined;
+  return startsWith(logIn, logOut, tap, read) ? "access" : "operators";
+}
+
+/** True if no operator made the change or the request. */
+export const isRoutine = (auditClass: AuditClass | undefined): boolean =>
+  auditClass !== "operators" && auditClass !== "access";
