@@ -1,5 +1,6 @@
 // Wires a data thread's UDP proxying. Loaded when a snapshot first has a UDP port.
 import type { Log } from "../base/log.ts";
+import type { SessionRekey } from "../base/net/datagrams.ts";
 import type { Stream } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";
@@ -25,6 +26,8 @@ export interface ThreadDatagrams {
     gateways: readonly GatewayDatagrams[],
   ): void;
   renewed(identities: ReadonlySet<string>): void;
+  /** Offers keys from another thread to the sessions of this one. */
+  rekey(rekey: SessionRekey): void;
   hostsChanged(): void;
   /** Number of sessions accepted from peers. */
   readonly accepted: number;
@@ -38,15 +41,21 @@ export interface ThreadDatagrams {
   close(): void;
 }
 
+export interface DatagramDeps {
+  readonly log: Log;
+  /** Passes keys to rekey() of the other threads. */
+  readonly rekeyElsewhere: (rekey: SessionRekey) => void;
+}
+
 export function startDatagrams(
   loop: Loop,
   store: ListenerStore,
   config: ThreadConfig,
   plane: DataPlane,
-  log: Log,
+  { log, rekeyElsewhere }: DatagramDeps,
 ): ThreadDatagrams {
   const udp = new UdpPlane(
-    { meshPort: config.meshPort },
+    { meshPort: config.meshPort, rekeyElsewhere },
     plane,
     new OsDatagrams(loop, new AppDials(loop, config.isRedirected)),
   );
@@ -72,6 +81,7 @@ export function startDatagrams(
       gateways.update(ports);
     },
     renewed: (identities) => udp.onCertificatesRenewed(identities),
+    rekey: (rekey) => void udp.rekey(rekey),
     hostsChanged: () => udp.hostsChanged(),
     get accepted() {
       return udp.accepted;

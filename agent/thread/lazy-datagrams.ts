@@ -3,6 +3,7 @@
 
 import { Lazy } from "../base/lazy.ts";
 import type { Log } from "../base/log.ts";
+import type { SessionRekey } from "../base/net/datagrams.ts";
 import type { Stream } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";
@@ -12,7 +13,7 @@ import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import type { WorkloadListener } from "../os/thread-listeners.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
-import type { ThreadDatagrams } from "./datagrams.ts";
+import type { DatagramDeps, ThreadDatagrams } from "./datagrams.ts";
 
 export class LazyDatagrams {
   readonly #store: ListenerStore;
@@ -29,14 +30,14 @@ export class LazyDatagrams {
     store: ListenerStore,
     config: ThreadConfig,
     plane: DataPlane,
-    { fail, log }: { readonly fail: (error: unknown) => void; readonly log: Log },
+    { fail, ...deps }: DatagramDeps & { readonly fail: (error: unknown) => void },
   ) {
     this.#udp = new Lazy(async () => {
       const { startDatagrams } = await loop.waitFor(import("./datagrams.ts"));
-      return startDatagrams(loop, store, config, plane, log);
+      return startDatagrams(loop, store, config, plane, deps);
     });
     this.#store = store;
-    this.#log = log;
+    this.#log = deps.log;
     this.#config = config;
     this.#plane = plane;
     this.#fail = fail;
@@ -79,6 +80,9 @@ export class LazyDatagrams {
   }
   renewed(identities: ReadonlySet<string>): void {
     this.#udp.value?.renewed(identities);
+  }
+  rekey(rekey: SessionRekey): void {
+    this.#udp.value?.rekey(rekey);
   }
   hostsChanged(): void {
     this.#udp.value?.hostsChanged();

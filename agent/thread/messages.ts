@@ -57,6 +57,9 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       case "shed":
         plane.shed();
         return;
+      case "udp_rekey":
+        datagrams.rekey(message.rekey);
+        return;
       case "free_series":
         metrics.free(message.dropped);
         return;

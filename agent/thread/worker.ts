@@ -202,7 +202,11 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     { thread: index, notifySocket, stored: storedToAdopt(index, config.kept) },
     loop,
   );
-  const datagrams = new LazyDatagrams(loop, store, config, plane, { fail, log });
+  const datagrams = new LazyDatagrams(loop, store, config, plane, {
+    fail,
+    log,
+    rekeyElsewhere: (rekey) => send({ type: "udp_rekey", rekey }),
+  });
   const { listensIpv6, credentialDirs } = config;
   const mover = handover.begin(plane);
   const acceptors: Acceptors = {

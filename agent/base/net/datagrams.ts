@@ -72,6 +72,19 @@ export interface ReplySender {
   send(bytes: Uint8Array, start: number, end: number): boolean;
 }
 
+/** The next keys of a datagram session, in a form that can be sent to the session's thread. */
+export interface SessionRekey {
+  /** The dialler's address and UDP port, its verified identity, and its target. */
+  readonly peerAddress: string;
+  readonly port: number;
+  readonly identity: string;
+  readonly serverName: string;
+  /** The keying material from the new handshake's exporter. */
+  readonly exported: Uint8Array;
+  /** The end of the dialler's certificate chain in that handshake, in wall time. */
+  readonly notAfterMs: number | undefined;
+}
+
 export const TAG_BYTES = 16;
 /** AEAD (RFC 5116) with a nonce of 12 bytes and a tag of TAG_BYTES. */
 export interface Aead {

@@ -7,21 +7,21 @@ import type { Clock } from "../clock.ts";
 const MARGIN_MS = 60_000;
 
 export class PeerExpiry {
+  readonly notAfterMs: number;
   readonly #clock: Pick<Clock, "wallMs">;
-  readonly #notAfterMs: number;
   readonly #replaceAtMs: number;
 
   /** Create it at the handshake. `notAfterMs` is the earliest end in the chain, in wall time. */
   constructor(notAfterMs: number, clock: Pick<Clock, "wallMs">) {
     this.#clock = clock;
-    this.#notAfterMs = notAfterMs;
+    this.notAfterMs = notAfterMs;
     const leftMs = Math.max(0, notAfterMs - clock.wallMs());
     this.#replaceAtMs = notAfterMs - Math.min(MARGIN_MS, leftMs / 4);
   }
 
   /** Also true if a date could not be parsed. */
   get isExpired(): boolean {
-    return !(this.#clock.wallMs() < this.#notAfterMs);
+    return !(this.#clock.wallMs() < this.notAfterMs);
   }
 
   /** True once the connection should be replaced. */

@@ -251,8 +251,8 @@ export class DataThreads {
         thread.feed.onChunkAck();
         return;
       case "shed":
-        for (const other of this.#threads)
-          if (other !== thread) other.handle.send({ type: "shed" });
+      case "udp_rekey":
+        for (const other of this.#threads) if (other !== thread) other.handle.send(message);
         return;
       case "unknown_flow":
       case "whose_call":

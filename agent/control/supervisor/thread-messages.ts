@@ -4,6 +4,7 @@
 import type { RecordingQuery } from "../../api/session/recordings.ts";
 import type { Tap } from "../../api/session/taps.ts";
 import type { LogFields } from "../../base/log.ts";
+import type { SessionRekey } from "../../base/net/datagrams.ts";
 import type { DemoHostConfig } from "../../base/net/demo-address.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import type { FileContent } from "../../io/state-files.ts";
@@ -124,6 +125,12 @@ interface ConntrackEntryLost {
   readonly container: OriginalDestination;
 }
 
+/** Keys for a UDP session that the sending thread lacks. They are forwarded to the others. */
+interface UdpRekey {
+  readonly type: "udp_rekey";
+  readonly rekey: SessionRekey;
+}
+
 /** A container sent a packet of a connection that is not in conntrack. */
 interface FlowOwnerQuery {
   readonly type: "whose_call";
@@ -173,6 +180,7 @@ export type ToThread =
    * compensate.
    */
   | { readonly type: "shed" }
+  | UdpRekey
   /**
    * First thread only: endpoint host names to start resolving periodically, and names to stop
    * resolving.
@@ -237,6 +245,7 @@ export type FromThread =
    * `shed` is forwarded to the others.
    */
   | { readonly type: "shed" }
+  | UdpRekey
   /** Another program may have changed the host's configuration. */
   | { readonly type: "host_changed" }
   /** These are forwarded to all threads. */

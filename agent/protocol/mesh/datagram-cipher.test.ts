@@ -107,6 +107,18 @@ describe("sealed datagrams", () => {
     expect(opened(acceptor, sealed(dialler, 1, new Uint8Array(4)))).toBe("forged");
   });
 
+  test("open only in their own key phase, even under the same keys", () => {
+    const dialler = new SealedDatagrams(sessionKeys(EXPORTED, "dialler", aead), 1);
+    const acceptor = new SealedDatagrams(sessionKeys(EXPORTED, "acceptor", aead), 1);
+    const datagram = sealed(dialler, 1, new Uint8Array(4));
+    const flipped = datagram.with(0, 0);
+    expect([opened(pair().acceptor, datagram), opened(pair().acceptor, flipped)]).toEqual([
+      "forged",
+      "forged",
+    ]);
+    expect(opened(acceptor, datagram)).toHaveProperty("flow");
+  });
+
   test("are accepted only once, in any order within the window", () => {
     const { dialler, acceptor } = pair();
     const sent = Array.from({ length: 64 }, (_, i) => sealed(dialler, i, new Uint8Array(2)));

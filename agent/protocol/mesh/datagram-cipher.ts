@@ -1,10 +1,10 @@
 // Encrypts and authenticates the datagrams of one mesh session (ADR 25):
 //
-//   | counter, 8 bytes, big endian | AEAD( flow, 4 bytes, big endian | payload ) | tag, 16 bytes |
+//   | key phase, 1 bit | counter, 63 bits | AEAD( flow, 4 bytes | payload ) | tag, 16 bytes |
 //
-// The counter is the associated data. XORed into the last bytes of the direction's salt, it is also
-// the nonce, as in TLS 1.3 (RFC 8446 5.3). It increases with each datagram and each session has its
-// own keys, so no nonce repeats.
+// Numbers are big endian. The first 8 bytes are the associated data. XORed into the last bytes of
+// the direction's salt, they are also the nonce, as in TLS 1.3 (RFC 8446 5.3). The counter
+// increases with each datagram and each handshake has its own keys, so no nonce repeats.
 import { type Aead, DATAGRAM_BYTES_MAX, TAG_BYTES } from "../../base/net/datagrams.ts";
 import { ReplayWindow } from "./replay-window.ts";
 
@@ -57,7 +57,17 @@ export function sessionKeys(
 
 export type OpenRefusal = "forged" | "replayed";
 
+/** Alternates with each rekey of a session (ADR 109). */
+export type KeyPhase = 0 | 1;
+/** The key phase's value in the first 32 bits. */
+const PHASE_BIT = 0x8000_0000;
+
+/** The key phase that the datagram at `start` claims. open() authenticates it. */
+export const keyPhaseOf = (bytes: Uint8Array, start: number): KeyPhase =>
+  ((bytes[start] as number) >> 7) as KeyPhase;
+
 export class SealedDatagrams {
+  readonly phase: KeyPhase;
   readonly #keys: SessionKeys;
   readonly #window = new ReplayWindow();
   readonly #nonce = new Uint8Array(SALT_BYTES);
@@ -69,7 +79,8 @@ export class SealedDatagrams {
   /** The flow id of the datagram last opened. */
   flow = 0;
 
-  constructor(keys: SessionKeys) {
+  constructor(keys: SessionKeys, phase: KeyPhase = 0) {
+    this.phase = phase;
     this.#keys = keys;
     this.#aadView = new DataView(this.#aad.buffer);
   }
@@ -77,6 +88,15 @@ export class SealedDatagrams {
   /** True if the keys have reached a usage limit and must be replaced. */
   get isSpent(): boolean {
     return this.#sealed >= SEALED_MAX || this.#blocks >= BLOCKS_MAX || this.#forged >= FORGED_MAX;
+  }
+
+  /** True from half of a usage limit on, which leaves time for a rekey. */
+  get isHalfSpent(): boolean {
+    return (
+      2 * this.#sealed >= SEALED_MAX ||
+      2 * this.#blocks >= BLOCKS_MAX ||
+      2 * this.#forged >= FORGED_MAX
+    );
   }
 
   /**
@@ -110,9 +130,10 @@ export class SealedDatagrams {
   open(bytes: Uint8Array, start: number, end: number): "opened" | OpenRefusal {
     if (end - start < SEALED_OVERHEAD) return this.#forgedOne();
     const { aead, salt } = this.#keys.open;
-    const high = readU32(bytes, start);
+    const high = (readU32(bytes, start) ^ (this.phase * PHASE_BIT)) >>> 0;
     const counter = high * 0x1_0000_0000 + readU32(bytes, start + 4);
-    if (high >= 1 << 21) return this.#forgedOne(); // beyond the safe integers, and SEALED_MAX
+    // The other phase, or a counter beyond the safe integers and SEALED_MAX.
+    if (high >= 1 << 21) return this.#forgedOne();
     if (!this.#window.isNew(counter)) return "replayed";
     this.#setCounter(counter, salt);
     if (!aead.open(this.#nonce, this.#aad, bytes, start + COUNTER_BYTES, end))
@@ -128,7 +149,7 @@ export class SealedDatagrams {
   }
 
   #setCounter(counter: number, salt: Uint8Array): void {
-    this.#aadView.setUint32(0, Math.floor(counter / 0x1_0000_0000));
+    this.#aadView.setUint32(0, this.phase * PHASE_BIT + Math.floor(counter / 0x1_0000_0000));
     this.#aadView.setUint32(4, counter >>> 0);
     this.#nonce.set(salt);
     for (let i = 0; i < COUNTER_BYTES; i++) {

@@ -2,27 +2,26 @@
 // peer and names one port of one local workload.
 //
 //   fresh --HELLO, READY--> ready --connection closed, protocol error, certificate expired--> over
-import { type DatagramSocket, TAG_BYTES } from "../../base/net/datagrams.ts";
+//     \--REKEY, whose keys go to another session--> over
+import { type DatagramSocket, type SessionRekey, TAG_BYTES } from "../../base/net/datagrams.ts";
 import type { Stream } from "../../base/net/net.ts";
+import { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
-import {
-  PAYLOAD_AT,
-  SEALED_PAYLOAD_MAX,
-  SESSION_KEY_BYTES,
-  SealedDatagrams,
-  sessionKeys,
-} from "../../protocol/mesh/datagram-cipher.ts";
+import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "../../protocol/mesh/datagram-cipher.ts";
 import { callerOfPeer } from "../connection/callers.ts";
 import { ErrorBoundary } from "../connection/error-boundary.ts";
 import type { Arrival, Inbound } from "../context/arrival.ts";
 import { arrivalOf } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
-import { EXPORTER_LABEL, HELLO, HELLO_BYTES, READY, RENEW } from "./session-messages.ts";
+import { handshakeOf, KeyPhases } from "./key-phases.ts";
+import { GREETING_BYTES, HELLO, READY, REKEY, REKEYED, RENEW, RETIRE } from "./session-messages.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
 
 export interface InboundSessionFacts {
   readonly meshPort: number;
+  /** Called if the connection brings the next keys of an existing session. */
+  onRekey(rekey: SessionRekey): void;
   /** Called when the session has ended. */
   onOver(session: InboundSession): void;
 }
@@ -33,10 +32,12 @@ export class InboundSession extends ErrorBoundary {
   readonly #stream: Stream;
   readonly #facts: InboundSessionFacts;
   readonly #limit: Deadline;
-  readonly #hello: number[] = [];
+  readonly #greeting: number[] = [];
   #inbound: Inbound;
   #socket: DatagramSocket | undefined;
-  #sealed: SealedDatagrams | undefined;
+  #keys: KeyPhases | undefined;
+  /** The dialler's UDP port. */
+  #peerPort = 0;
   #hasRequestedRenewal = false;
   #isOver = false;
 
@@ -62,22 +63,31 @@ export class InboundSession extends ErrorBoundary {
 
   protected override opened(): void {}
   protected received(stream: Stream, bytes: Uint8Array, start: number, end: number): void {
-    for (let at = start; at < end; at++) this.#hello.push(bytes[at] as number);
-    if (this.#socket !== undefined || this.#hello.length > HELLO_BYTES) this.end();
-    else if (this.#hello.length === HELLO_BYTES) this.#begin(stream);
+    for (let at = start; at < end; at++) this.#greeting.push(bytes[at] as number);
+    if (this.#socket !== undefined || this.#greeting.length > GREETING_BYTES) this.end();
+    else if (this.#greeting.length === GREETING_BYTES) this.#onGreeting(stream);
   }
 
-  #begin(stream: Stream): void {
-    const [message, high = 0, low = 0] = this.#hello;
+  #onGreeting(stream: Stream): void {
+    const [type, high = 0, low = 0] = this.#greeting;
     const port = high * 256 + low;
-    if (message !== HELLO || port === 0) {
-      this.end();
+    if (type === HELLO && port !== 0) {
+      this.#begin(stream, port);
       return;
     }
+    if (type === REKEY && stream.mesh !== undefined) {
+      const { identity, serverName } = stream.mesh;
+      const { exported, peerExpiry } = handshakeOf(this.#udp, stream);
+      const session = { peerAddress: stream.peerAddress, port, identity, serverName };
+      this.#facts.onRekey({ ...session, exported, notAfterMs: peerExpiry?.notAfterMs });
+    }
+    this.end();
+  }
+
+  #begin(stream: Stream, port: number): void {
     const { datagrams, drops } = this.#udp;
-    const exported = datagrams.exportKey(stream, EXPORTER_LABEL, SESSION_KEY_BYTES);
-    const keys = sessionKeys(exported, "acceptor", (key) => datagrams.aead(key));
-    this.#sealed = new SealedDatagrams(keys);
+    this.#keys = new KeyPhases(this.#udp, "acceptor", handshakeOf(this.#udp, stream));
+    this.#peerPort = port;
     const ports = { from: this.#facts.meshPort, to: port };
     const socket = datagrams.connectAlongside(stream, ports, {
       onDatagram: (bytes, start, end) => this.#runProtected(() => this.#arrived(bytes, start, end)),
@@ -101,17 +111,13 @@ export class InboundSession extends ErrorBoundary {
   }
 
   #arrived(bytes: Uint8Array, start: number, end: number): void {
-    const outcome = this.#sealed?.open(bytes, start, end) ?? "forged";
+    const outcome = this.#keys?.open(bytes, start, end) ?? "forged";
     if (outcome !== "opened") {
       this.#udp.drops.add(outcome);
+      if (outcome === "denied" && this.#keys?.peerExpiry?.isExpired === true) this.end();
       return;
     }
-    if (this.#stream.peerExpiry?.isExpired === true) {
-      this.#udp.drops.add("denied");
-      this.end();
-      return;
-    }
-    const id = this.#sealed?.flow ?? 0;
+    const id = this.#keys?.flow ?? 0;
     const flow = this.flows.get(id) ?? this.#newFlow(id);
     if (flow === undefined) this.#udp.drops.add("connection_limit");
     else flow.take(bytes, start + PAYLOAD_AT, end - TAG_BYTES);
@@ -134,31 +140,47 @@ export class InboundSession extends ErrorBoundary {
 
   #reply(flow: number, bytes: Uint8Array, start: number, end: number): boolean {
     const { drops, datagrams } = this.#udp;
-    if (this.#sealed === undefined || this.#socket === undefined) return false;
+    if (this.#keys === undefined || this.#socket === undefined) return false;
     if (end - start > SEALED_PAYLOAD_MAX) {
       drops.add("too_long");
       return false;
     }
     const { scratch } = datagrams;
     const payload = { bytes, start, end };
-    const sealedEnd = this.#sealed.seal(flow, payload, scratch.bytes, scratch.start);
-    if (this.#sealed.isSpent) this.renew();
+    const { cipher } = this.#keys;
+    const sealedEnd = cipher.seal(flow, payload, scratch.bytes, scratch.start);
+    if (cipher.isHalfSpent && !this.#hasRequestedRenewal) this.renew();
     const isSent = this.#socket.send(scratch.bytes, scratch.start, sealedEnd);
     if (!isSent) drops.add("not_sent");
     return isSent;
   }
 
-  /** Requests that the dialling peer opens a new session with new keys. */
+  /** Requests new keys from the dialling peer. */
   renew(): void {
-    if (this.#isOver || this.#socket === undefined || this.#hasRequestedRenewal) return;
+    if (this.#isOver || this.#socket === undefined) return;
     this.#hasRequestedRenewal = true;
     this.#sendMessage(RENEW);
+  }
+
+  /** Takes the keys if they are for this session, whose peer address the caller has compared. */
+  rekey({ port, identity, serverName, exported, notAfterMs }: SessionRekey): boolean {
+    const { mesh } = this.#stream;
+    const isOwn =
+      port === this.#peerPort && identity === mesh?.identity && serverName === mesh.serverName;
+    if (!isOwn || this.#keys === undefined) return false;
+    const { clock } = this.#udp.proxy.deps;
+    const peerExpiry = notAfterMs === undefined ? undefined : new PeerExpiry(notAfterMs, clock);
+    this.#keys.prepare({ exported, peerExpiry });
+    this.#keys.advance();
+    this.#hasRequestedRenewal = false;
+    this.#sendMessage(REKEYED);
+    return true;
   }
 
   /** Sends the peer to the successor. A session without flows yet would only add a port change. */
   handOver(): void {
     if (this.#socket === undefined) this.end();
-    else this.renew();
+    else this.#sendMessage(RETIRE);
   }
 
   /** Applies a new snapshot. `inbound` is undefined if the port is no longer declared. */

@@ -200,7 +200,7 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#session = undefined;
     const queued = this.#queue.splice(0).length;
     if (queued > 0) this.#drop("unreachable", queued);
-    if (code === "retired") return; // only the keys changed, so the flow keeps its endpoint
+    if (code === "retired") return; // the peer has not failed, so the flow keeps its endpoint
     if (NORMAL_CLOSE_CODES.includes(code)) this.#leave();
     else this.#fail();
   }

@@ -1,21 +1,19 @@
 // The dialling end of a datagram session between agents. There is one per source identity and
 // target, shared by all flows between them.
 //
-//   dialling --authenticated, READY--> ready --RENEW, certificate renewed, keys exhausted--> retired (only receives) --lingerMs--> over
+//   dialling --authenticated, READY--> ready --RETIRE, no new keys--> retired (only receives) --lingerMs--> over
 //       \--refused, dialTimeoutMs--> over        \--connection closed--> over
+//
+// A ready session replaces its keys in place, so that the app sees no new source port (ADR 109).
 import type { DatagramSocket } from "../../base/net/datagrams.ts";
 import { TAG_BYTES } from "../../base/net/datagrams.ts";
 import type { MeshTarget, Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
-import {
-  PAYLOAD_AT,
-  SEALED_PAYLOAD_MAX,
-  SESSION_KEY_BYTES,
-  SealedDatagrams,
-  sessionKeys,
-} from "../../protocol/mesh/datagram-cipher.ts";
+import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "../../protocol/mesh/datagram-cipher.ts";
 import { ErrorBoundary } from "../connection/error-boundary.ts";
-import { EXPORTER_LABEL, HELLO, READY, RENEW } from "./session-messages.ts";
+import { handshakeOf, KeyPhases } from "./key-phases.ts";
+import { RekeyConnection } from "./rekey-connection.ts";
+import { greeting, HELLO, READY, REKEYED, RENEW, RETIRE } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 export interface SessionUser {
@@ -40,7 +38,9 @@ export class OutboundSession extends ErrorBoundary {
   readonly #onOver: (code: string) => void;
   #stream: Stream;
   #socket: DatagramSocket | undefined;
-  #sealed: SealedDatagrams | undefined;
+  #keys: KeyPhases | undefined;
+  #rekey: RekeyConnection | undefined;
+  #isRenewalDue = false;
 
   constructor(udp: UdpContext, target: MeshTarget, onOver: (code: string) => void) {
     super(udp.proxy.context);
@@ -56,12 +56,40 @@ export class OutboundSession extends ErrorBoundary {
 
   /** True if nothing may be sent any more. */
   get isSpent(): boolean {
-    return this.#sealed?.isSpent === true || this.#stream.peerExpiry?.isExpired === true;
+    return this.#keys?.cipher.isSpent === true || this.#keys?.peerExpiry?.isExpired === true;
   }
 
-  /** True if new datagrams should use another session. */
-  get needsRenewal(): boolean {
-    return this.#sealed?.isSpent === true || this.#stream.peerExpiry?.isExpiring === true;
+  /** Requests new keys. A handshake in progress may use the old certificate, so another follows. */
+  renew(): void {
+    this.#isRenewalDue = true;
+    this.checkKeys();
+  }
+
+  /** Starts a rekey if one is due. Retires a session with spent keys or without flows. */
+  checkKeys(): void {
+    const keys = this.#keys;
+    if (this.state !== "ready" || keys === undefined || this.#socket === undefined) return;
+    const isDue = this.#isRenewalDue || keys.cipher.isHalfSpent || keys.peerExpiry?.isExpiring;
+    if (isDue !== true) return;
+    if (this.isSpent || this.users.size === 0) this.retire();
+    else if (this.#rekey === undefined) {
+      this.#isRenewalDue = false;
+      this.#rekey = new RekeyConnection(this.#udp, this.#target, this.#socket.localPort, {
+        onHandshake: (handshake) => keys.prepare(handshake),
+        onFailure: () => this.retire(),
+      });
+    }
+  }
+
+  #onRekeyed(): void {
+    this.#closeRekey();
+    this.#keys?.advance();
+    this.checkKeys();
+  }
+
+  #closeRekey(): void {
+    this.#rekey?.close();
+    this.#rekey = undefined;
   }
 
   /**
@@ -74,10 +102,10 @@ export class OutboundSession extends ErrorBoundary {
       drops.add("too_long");
       return false;
     }
-    if (this.#sealed === undefined || this.#socket === undefined) return false;
+    if (this.#keys === undefined || this.#socket === undefined) return false;
     const { scratch } = datagrams;
     const payload = { bytes, start, end };
-    const sealedEnd = this.#sealed.seal(flow, payload, scratch.bytes, scratch.start);
+    const sealedEnd = this.#keys.cipher.seal(flow, payload, scratch.bytes, scratch.start);
     const isSent = this.#socket.send(scratch.bytes, scratch.start, sealedEnd);
     if (!isSent) drops.add("not_sent");
     return isSent;
@@ -91,6 +119,7 @@ export class OutboundSession extends ErrorBoundary {
       return;
     }
     this.state = "retired";
+    this.#closeRekey();
     this.#limit.set(this.context.nowMs() + this.#udp.bounds.lingerMs);
   }
 
@@ -101,9 +130,7 @@ export class OutboundSession extends ErrorBoundary {
   protected override opened(stream: Stream): void {
     this.#stream = stream;
     const { datagrams } = this.#udp;
-    const exported = datagrams.exportKey(stream, EXPORTER_LABEL, SESSION_KEY_BYTES);
-    const keys = sessionKeys(exported, "dialler", (key) => datagrams.aead(key));
-    this.#sealed = new SealedDatagrams(keys);
+    this.#keys = new KeyPhases(this.#udp, "dialler", handshakeOf(this.#udp, stream));
     const ports = { from: undefined, to: this.#target.port };
     const socket = datagrams.connectAlongside(stream, ports, {
       onDatagram: (bytes, start, end) => this.#runProtected(() => this.#arrived(bytes, start, end)),
@@ -115,32 +142,38 @@ export class OutboundSession extends ErrorBoundary {
       return;
     }
     this.#socket = socket;
-    const { localPort } = socket;
-    const hello = Uint8Array.of(HELLO, localPort >> 8, localPort & 255);
+    const hello = greeting(HELLO, socket.localPort);
     if (stream.write(hello, 0, hello.length) !== hello.length) this.#end("EPIPE");
   }
 
   protected received(_stream: Stream, bytes: Uint8Array, start: number, end: number): void {
-    for (let at = start; at < end && this.state !== "over"; at++) {
-      if (bytes[at] === READY && this.state === "dialling") this.#becomeReady();
-      else if (bytes[at] === RENEW && this.state !== "dialling") this.retire();
-      else this.#end("protocol");
-    }
+    for (let at = start; at < end && this.state !== "over"; at++) this.#onMessage(bytes[at]);
+  }
+
+  #onMessage(message: number | undefined): void {
+    const isDialling = this.state === "dialling";
+    if (message === REKEYED && this.state === "retired") return; // it crossed the retirement
+    if (message === READY && isDialling) this.#becomeReady();
+    else if (message === RETIRE && !isDialling) this.retire();
+    else if (message === RENEW && !isDialling) this.renew();
+    else if (message === REKEYED && this.#rekey?.isSent === true) this.#onRekeyed();
+    else this.#end("protocol");
   }
 
   #becomeReady(): void {
     this.state = "ready";
     this.#limit.cancel();
     for (const user of [...this.users.values()]) user.ready();
+    this.checkKeys();
   }
 
   #arrived(bytes: Uint8Array, start: number, end: number): void {
-    const outcome = this.#sealed?.open(bytes, start, end) ?? "forged";
+    const outcome = this.#keys?.open(bytes, start, end) ?? "forged";
     if (outcome !== "opened") {
       this.#udp.drops.add(outcome);
       return;
     }
-    const user = this.users.get(this.#sealed?.flow ?? 0);
+    const user = this.users.get(this.#keys?.flow ?? 0);
     if (user === undefined) this.#udp.drops.add("no_flow");
     else user.onReply(bytes, start + PAYLOAD_AT, end - TAG_BYTES);
   }
@@ -169,6 +202,7 @@ export class OutboundSession extends ErrorBoundary {
     const how = this.state === "retired" ? "retired" : code;
     this.state = "over";
     this.#limit.cancel();
+    this.#closeRekey();
     this.#stream.close();
     this.#socket?.close();
     const users = [...this.users.values()];

@@ -31,8 +31,8 @@ export class SessionPool {
   to(dial: MeshTarget): OutboundSession | undefined {
     const key = `${dial.as} ${dial.source} ${dial.address} ${dial.port} ${dial.serverName} ${dial.peers.join(" ")}`;
     const known = this.#sessions.get(key);
-    if (known !== undefined && known.state !== "retired" && !known.needsRenewal) return known;
-    known?.retire();
+    known?.checkKeys();
+    if (known !== undefined && known.state !== "retired") return known;
     const nowMs = this.#udp.proxy.context.nowMs();
     const failedUntilMs = this.#failedUntilMs.get(key);
     if (failedUntilMs !== undefined && nowMs < failedUntilMs) return undefined;
@@ -47,10 +47,10 @@ export class SessionPool {
     return made;
   }
 
-  /** Retires the sessions of identities that have new certificates, so that they get new keys. */
+  /** Replaces the keys of the sessions of identities that have new certificates. */
   renew(identities: ReadonlySet<string>): void {
     for (const session of [...this.#sessions.values()])
-      if (identities.has(session.as)) session.retire();
+      if (identities.has(session.as)) session.renew();
   }
 
   /** Stops sending on all sessions. In-flight datagrams are still received. */
@@ -58,9 +58,10 @@ export class SessionPool {
     for (const session of [...this.#sessions.values()]) session.retire();
   }
 
-  /** Closes sessions that have had no flow for flowIdleMs. */
+  /** Closes sessions that have had no flow for flowIdleMs, and rekeys those that only receive. */
   sweep(nowMs: number): void {
     for (const session of [...this.#sessions.values()]) {
+      session.checkKeys();
       if (session.users.size > 0) session.quietSinceMs = nowMs;
       else if (nowMs - session.quietSinceMs >= this.#udp.bounds.flowIdleMs) session.close();
     }

@@ -28,11 +28,11 @@ export interface UdpBounds {
   readonly queueMax: number;
   /** Bytes that all flows of one session may queue. Default 262,144. */
   readonly queueBytesMax: number;
-  /** Time for a session to become ready. Default 5,000. */
+  /** Time for a session to become ready, or to get new keys. Default 5,000. */
   readonly dialTimeoutMs: number;
   /** Delay before a failed session is dialled again. Default 250. */
   readonly redialMs: number;
-  /** How long a session with old keys keeps receiving in-flight datagrams. Default 2,000. */
+  /** How long old keys and retired sessions keep receiving in-flight datagrams. Default 2,000. */
   readonly lingerMs: number;
   /**
    * Maximum accepted sessions per thread. One more closes a session without flows of the host that
@@ -75,7 +75,7 @@ export type DropReason =
   | "unreachable"
   /** It is for a mesh endpoint, and DatagramNetwork.canSeal is false on this host. */
   | "cannot_seal"
-  /** Denied by a policy of the destination workload. */
+  /** Denied by a policy of the destination workload, or the sender's certificate has ended. */
   | "denied"
   /** Dropped by a RateLimit of the destination workload. */
   | "rate_limited"

@@ -217,16 +217,20 @@ describe("between hosts", () => {
     mesh.settle();
     expect(mesh.texts()).toEqual(["once"]);
     expect([mesh.dropped("replayed"), mesh.dropped("forged")]).toEqual([1, 2]);
-    mesh.caller.onCertificatesRenewed(new Set([CLIENT_ID]));
-    // The first datagram after the renewal uses the old keys and triggers a rekey.
+    // The last lost datagram has a counter that the next session does not reach.
+    mesh.cable.fate = () => false;
+    for (const text of ["lost", "lost"]) mesh.send(text);
+    const unseen = mesh.cable.sent.at(-1)?.bytes ?? first.bytes;
+    mesh.cable.fate = () => true;
+    mesh.called.close();
+    mesh.settle();
     for (const text of ["anew", "newer"]) {
       mesh.send(text);
       mesh.settle();
     }
     const path = mesh.cable.sent.findLast((one) => one.path.endsWith(":15008"))?.path ?? "";
     expect(path).not.toBe(first.path);
-    const other = mesh.cable.sent.findLast((one) => one.path === first.path);
-    mesh.cable.deliver({ path, bytes: other?.bytes ?? first.bytes });
+    mesh.cable.deliver({ path, bytes: unseen });
     mesh.settle();
     expect(mesh.dropped("forged")).toBe(3);
     expect(mesh.texts()).toEqual(["once", "anew", "newer"]);
@@ -261,7 +265,7 @@ describe("between hosts", () => {
       expect(ports()).toBe(2);
     });
 
-  test("a flow that is silent during a key renewal keeps its endpoint", () => {
+  test("a flow that is silent while its session is replaced keeps its endpoint", () => {
     const mesh = new UdpMesh();
     mesh.swapClient({
       services: mesh.client.plane.view?.snapshot.services ?? [],
@@ -275,7 +279,9 @@ describe("between hosts", () => {
       mesh.settle();
     }
     for (const text of ["a", "b", "c"]) {
-      mesh.caller.onCertificatesRenewed(new Set([CLIENT_ID]));
+      const before = mesh.called;
+      mesh.called = mesh.planeOf(mesh.server, new MemoryDatagrams(mesh.cable, "10.0.0.2"));
+      before.handOver();
       mesh.settle(UDP_BOUNDS.lingerMs + 500);
       mesh.send(text);
       mesh.settle();

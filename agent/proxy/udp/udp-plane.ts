@@ -6,6 +6,7 @@ import type {
   CapturedDatagram,
   DatagramNetwork,
   DirectDatagram,
+  SessionRekey,
 } from "../../base/net/datagrams.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { callerOfProgram } from "../connection/callers.ts";
@@ -42,6 +43,8 @@ const NO_WORKLOAD = 0;
 export interface UdpPlaneConfig {
   readonly meshPort: number;
   readonly bounds?: UdpBounds;
+  /** Passes keys to rekey() of the other threads. Absent: there are none. */
+  readonly rekeyElsewhere?: (rekey: SessionRekey) => void;
 }
 
 export class UdpPlane {
@@ -236,10 +239,20 @@ export class UdpPlane {
     }
     const session = new InboundSession(this.#udp, inbound, stream, {
       meshPort: this.#config.meshPort,
+      onRekey: (rekey) => {
+        if (!this.rekey(rekey)) this.#config.rekeyElsewhere?.(rekey);
+      },
       onOver: (over) => this.#accepted.delete(peerAddress, over),
     });
     this.#accepted.add(peerAddress, session);
     if (this.#isHandedOver) session.handOver(); // its handshake began before the hand-over
+  }
+
+  /** Gives an accepted session its next keys. Returns false if this thread lacks the session. */
+  rekey(rekey: SessionRekey): boolean {
+    for (const session of this.#accepted.of(rekey.peerAddress))
+      if (session.rekey(rekey)) return true;
+    return false;
   }
 
   /** Number of sessions accepted from peers. */

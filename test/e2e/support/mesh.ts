@@ -287,6 +287,12 @@ export class Mesh {
     return this.hosts.run(host, command, { uid: UID.agent }, 60_000);
   }
 
+  /** Resolves when the agent has renewed all its certificates. */
+  renew(host: Member) {
+    const command = [...this.#meshctl, "renew", "--admin", this.#socketOf(host)];
+    return this.hosts.run(host, command, { uid: UID.agent }, 60_000);
+  }
+
   /** Resolves when every connected agent has applied the configuration. */
   async apply(yaml: string): Promise<void> {
     writeFileSync(`${this.hosts.directory}/resources.yaml`, yaml);

@@ -1,5 +1,5 @@
-// Tests UDP flows through two real agents across a crash of either agent, an in-place upgrade, and
-// the deletion of the Workload.
+// Tests UDP flows through two real agents across a certificate renewal, a crash of either agent, an
+// in-place upgrade, and the deletion of the Workload.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -21,6 +21,28 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     afterAll(async () => {
       for (const pid of pids) if (isRunning(pid)) process.kill(pid, "SIGKILL");
       await on?.down();
+    });
+
+    // The agents have four threads, so most rekeys reach a thread that lacks the session.
+    test("certificate renewals lose no datagram of an active socket, and keep its source port", async () => {
+      const socket = "renewed";
+      expect(await on.sendToLogs(on.client, { socket })).toEqual([64]);
+      await on.forgetSeen();
+      const handshakes = () => on.mesh.metric("b", "ironmesh_mesh_handshakes_total");
+      const sizes = Array.from({ length: 100 }, (_, i) => i + 1);
+      const send = async (gapMs: number): Promise<void> => {
+        const replies = await on.sendToLogs(on.client, { socket, sizes, gapMs, withinMs: 45_000 });
+        expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
+      };
+      for (const host of ["a", "b"] as const) {
+        const before = await handshakes();
+        const [{ code, stderr }] = await Promise.all([on.mesh.renew(host), send(10)]);
+        expect(`${code} ${stderr}`).toBe("0 ");
+        await eventually("the session is rekeyed", async () => (await handshakes()) > before);
+      }
+      // An unconfirmed rekey would replace the session after 5 s.
+      await send(60);
+      expect(await on.sourceChanges()).toBe(0);
     });
 
     describe("an agent crash", () => {

@@ -1,6 +1,7 @@
 // The client and server of MeshFixture with UDP data planes on one in-memory link, and an app that
 // replies.
 import { expect } from "bun:test";
+import type { SessionRekey } from "../../../agent/base/net/datagrams.ts";
 import type { InboundPort, LocalWorkload } from "../../../agent/policy/local-workload.ts";
 import { UDP_BOUNDS, type UdpBounds } from "../../../agent/proxy/udp/udp-context.ts";
 import { UdpPlane } from "../../../agent/proxy/udp/udp-plane.ts";
@@ -33,7 +34,13 @@ export class UdpMesh extends MeshFixture {
   readonly atApp: string[] = [];
   /** Source addresses that the app saw, as `ADDRESS:PORT`. */
   readonly callers = new Set<string>();
+  /** Mesh connections that the server accepted, for sessions and for rekeys. */
   sessions = 0;
+  /** Further data threads of the server. The last one accepts all new connections. */
+  readonly otherThreads: UdpPlane[] = [];
+  /** The main thread's forwarding of keys from those threads. */
+  relay: (rekey: SessionRekey) => void = (rekey) =>
+    void this.clock.after(10, () => this.called.rekey(structuredClone(rekey)));
 
   readonly #bounds: UdpBounds;
 
@@ -46,7 +53,7 @@ export class UdpMesh extends MeshFixture {
       accept: (stream) => {
         expect(stream.mesh?.alpn).toBe(ALPN_DATAGRAMS);
         this.sessions++;
-        this.called.acceptMesh(stream);
+        (this.otherThreads.at(-1) ?? this.called).acceptMesh(stream);
       },
       identityOf: (name) =>
         this.server.plane.view?.tables.udpInboundByServerName(name) && SERVER_ID,
@@ -65,6 +72,13 @@ export class UdpMesh extends MeshFixture {
 
   planeOf(host: Host, datagrams: MemoryDatagrams): UdpPlane {
     return new UdpPlane({ meshPort: 15_008, bounds: this.#bounds }, host.plane, datagrams);
+  }
+
+  addServerThread(): void {
+    const rekeyElsewhere = (rekey: SessionRekey): void => this.relay(rekey);
+    const config = { meshPort: 15_008, bounds: this.#bounds, rekeyElsewhere };
+    const datagrams = new MemoryDatagrams(this.cable, "10.0.0.2");
+    this.otherThreads.push(new UdpPlane(config, this.server.plane, datagrams));
   }
 
   /** Declares the app's port as UDP, under this policy. */

@@ -1,0 +1,91 @@
+// The keys of one end of a datagram session. Each TLS handshake yields one set of keys, which ends
+// with the peer's certificate in that handshake. During a rekey two sets exist, and each datagram
+// names its set by the key phase bit, as in QUIC (RFC 9001 6; ADR 109).
+import type { Stream } from "../../base/net/net.ts";
+import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
+import type { Deadline } from "../../base/timer-wheel.ts";
+import {
+  type KeyPhase,
+  keyPhaseOf,
+  type OpenRefusal,
+  SESSION_KEY_BYTES,
+  SealedDatagrams,
+  sessionKeys,
+} from "../../protocol/mesh/datagram-cipher.ts";
+import { EXPORTER_LABEL } from "./session-messages.ts";
+import type { UdpContext } from "./udp-context.ts";
+
+/** The result of one TLS handshake. */
+export interface Handshake {
+  /** SESSION_KEY_BYTES from its exporter. */
+  readonly exported: Uint8Array;
+  readonly peerExpiry: PeerExpiry | undefined;
+}
+
+export const handshakeOf = ({ datagrams }: UdpContext, stream: Stream): Handshake => ({
+  exported: datagrams.exportKey(stream, EXPORTER_LABEL, SESSION_KEY_BYTES),
+  peerExpiry: stream.peerExpiry,
+});
+
+interface Keys {
+  readonly cipher: SealedDatagrams;
+  readonly peerExpiry: PeerExpiry | undefined;
+}
+
+export class KeyPhases {
+  /** The flow id of the datagram last opened. */
+  flow = 0;
+  readonly #udp: UdpContext;
+  readonly #side: "dialler" | "acceptor";
+  readonly #discard: Deadline;
+  #current: Keys;
+  /** The next or the previous keys. They only open datagrams. */
+  #other: Keys | undefined;
+
+  constructor(udp: UdpContext, side: "dialler" | "acceptor", first: Handshake) {
+    this.#udp = udp;
+    this.#side = side;
+    this.#current = this.#keysOf(first, 0);
+    this.#discard = udp.proxy.context.deadline(() => {
+      this.#other = undefined;
+    });
+  }
+
+  #keysOf({ exported, peerExpiry }: Handshake, phase: KeyPhase): Keys {
+    const keys = sessionKeys(exported, this.#side, (key) => this.#udp.datagrams.aead(key));
+    return { cipher: new SealedDatagrams(keys, phase), peerExpiry };
+  }
+
+  /** The cipher for outgoing datagrams. */
+  get cipher(): SealedDatagrams {
+    return this.#current.cipher;
+  }
+
+  /** The end of the peer's certificate for the current keys. */
+  get peerExpiry(): PeerExpiry | undefined {
+    return this.#current.peerExpiry;
+  }
+
+  /** Accepts datagrams under the next keys from now on. */
+  prepare(next: Handshake): void {
+    this.#discard.cancel();
+    this.#other = this.#keysOf(next, this.cipher.phase === 0 ? 1 : 0);
+  }
+
+  /** Sends with the keys of prepare(). The previous keys open datagrams for lingerMs more. */
+  advance(): void {
+    if (this.#other === undefined) throw new Error("the next keys are not prepared");
+    [this.#current, this.#other] = [this.#other, this.#current];
+    this.#discard.set(this.#udp.proxy.context.nowMs() + this.#udp.bounds.lingerMs);
+  }
+
+  /** As SealedDatagrams.open(). `denied`: the certificate behind its keys has ended. */
+  open(bytes: Uint8Array, start: number, end: number): "opened" | "denied" | OpenRefusal {
+    const isCurrent = keyPhaseOf(bytes, start) === this.cipher.phase;
+    const { cipher, peerExpiry } = isCurrent ? this.#current : (this.#other ?? this.#current);
+    const outcome = cipher.open(bytes, start, end);
+    if (outcome !== "opened") return outcome;
+    this.flow = cipher.flow;
+    return peerExpiry?.isExpired === true ? "denied" : "opened";
+  }
+}
