@@ -4,7 +4,6 @@
 import { randomBytes } from "node:crypto";
 import { chmodSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { REGISTRY_SOURCE } from "../agent/api/operator/discovered.ts";
 import { ROOT_NAMESPACE } from "../agent/api/schema/constants.ts";
 import { SERVER_MEMBER } from "../agent/api/session/gossip.ts";
 import type { MeshSettings } from "../agent/api/session/session.ts";
@@ -12,14 +11,13 @@ import { type Clock, SeededRandom, type Timer, type Timers } from "../agent/base
 import type { Log } from "../agent/base/log.ts";
 import { isDemoAddress } from "../agent/base/net/demo-address.ts";
 import { postJson } from "../agent/control/client/server-client.ts";
-import { type OwnCertificate, serverTls } from "../agent/control/client/server-tls.ts";
+import { serverTls } from "../agent/control/client/server-tls.ts";
 import { GossipSession } from "../agent/control/gossip/gossip-session.ts";
 import { PoolList } from "../agent/control/gossip/member-list.ts";
 import { removeDrafts } from "../agent/io/atomic-file.ts";
 import { StateFiles } from "../agent/io/state-files.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
-import { openSigningKey, signText } from "../agent/pki/signature.ts";
 import { Logins } from "./auth/logins.ts";
 import { SessionStore } from "./auth/session-store.ts";
 import { CaFiles } from "./ca/ca-files.ts";
@@ -31,12 +29,14 @@ import { EmbeddedCatalog } from "./catalog/embedded.ts";
 import { Mesh } from "./changes/mesh.ts";
 import { AbsentHosts } from "./controllers/absent-hosts.ts";
 import { AdoptController } from "./controllers/adopt-controller.ts";
+import { startCatalogSync } from "./controllers/catalog-sync.ts";
 import { DuplicateSessions } from "./controllers/duplicate-sessions.ts";
 import { HostAddresses } from "./controllers/host-addresses.ts";
 import { JoinBatches } from "./controllers/join-batches.ts";
 import { RolloutController } from "./controllers/rollout-controller.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
+import { ServerSigner, startCertificateRenewal } from "./credentials/server-certificate.ts";
 import { SecretCodec } from "./credentials/stored-secrets.ts";
 import { isLive, LiveFeed } from "./dashboard/live.ts";
 import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
@@ -63,7 +63,6 @@ import { ServerMeter } from "./metrics/server-meter.ts";
 import { EMPTY_MESH_INDEX } from "./model/mesh-index.ts";
 import { OtherServers } from "./peers/other-servers.ts";
 import { ServerPresence } from "./peers/server-presence.ts";
-import type { ManifestSigner } from "./push/batch-signer.ts";
 import { Hub } from "./push/hub.ts";
 import {
   capabilitiesShareOf,
@@ -72,7 +71,6 @@ import {
   statusesQuery,
   statusesShareOf,
 } from "./push/mesh-sessions.ts";
-import { storedPart } from "./sources/part-change.ts";
 import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
 import type { ConsulAccess } from "./store/open-consul.ts";
@@ -85,8 +83,7 @@ import { readSeries, writeSeries } from "./traffic/series-file.ts";
 import { TrafficSeries } from "./traffic/traffic-series.ts";
 import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
 
-const DAY_MS = 86_400_000;
-/** Interval at which to check the server's certificate, its names and the gossip keys. */
+/** Interval at which to check the gossip keys. */
 const CHECK_MS = 5_000;
 
 export interface RegistryConfig {
@@ -460,7 +457,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     void orders.reconcile();
     await presence.start();
     await sources.start(config.sources ?? { sources: [] }, config.consul);
-    catalogLink = await startCatalogSync(config, deps, { store, hub });
+    catalogLink = await startCatalogSync(config.consul, deps, { store, hub });
     addresses = trackHostAddresses(deps, { hub, mesh }, gossip, isElsewhere);
     const duplicates = new DuplicateSessions({
       ...deps,
@@ -567,39 +564,6 @@ async function openStore(
   );
 }
 
-/** Publishes the mesh's services to Consul's catalog. Undefined: Consul is not the registry. */
-async function startCatalogSync(
-  { consul: access }: RegistryConfig,
-  { clock, timers, log }: RegistryDeps,
-  { store, hub }: { readonly store: Store; readonly hub: Hub },
-): Promise<ConsulCatalogLink | undefined> {
-  if (access === undefined) return undefined;
-  const { publishToConsul } = await import("./catalog/consul.ts");
-  const { openConsulClient } = await import("./store/open-consul.ts");
-  const { PREFIX_DEFAULT } = await import("./store/consul-state.ts");
-  const consul = openConsulClient(access);
-  const facts = () => hub.latest?.facts ?? EMPTY_MESH_INDEX;
-  const link = publishToConsul(PREFIX_DEFAULT, {
-    consul,
-    clock,
-    timers,
-    random: new SeededRandom(clock.wallMs()),
-    log,
-    services: () => facts().services.values(),
-    endpointsOf: (host) => facts().endpointsOf(host),
-    version: () => JSON.stringify(hub.latest?.position),
-    connectedHosts: () => hub.connectedHosts,
-    known: async () => storedPart(REGISTRY_SOURCE, await store.state()).services,
-  });
-  return {
-    ...link,
-    end: async () => {
-      await link.end();
-      consul.close();
-    },
-  };
-}
-
 /** Stores each host's address as seen from its session. */
 function trackHostAddresses(
   deps: RegistryDeps,
@@ -619,30 +583,6 @@ function trackHostAddresses(
   return addresses;
 }
 
-/**
- * Signs manifests with the serving certificate, so that agents verify only one identity and one
- * lifetime.
- */
-class ServerSigner implements ManifestSigner {
-  #current: { readonly key: CryptoKey; readonly certificates: readonly string[] } | undefined;
-
-  notAfterMs = 0;
-  /** Also used as the client certificate in requests to other servers. */
-  credentials: OwnCertificate | undefined;
-
-  async adopt({ keyPem, certificates, notAfterMs }: ServerCredentials): Promise<void> {
-    this.#current = { key: await openSigningKey(keyPem), certificates };
-    this.notAfterMs = notAfterMs;
-    this.credentials = { keyPem, certificates };
-  }
-
-  async sign(payload: string) {
-    if (this.#current === undefined) throw new Error("no signing key yet");
-    const { key, certificates } = this.#current;
-    return { payload, signature: await signText(key, payload), certificates };
-  }
-}
-
 /** The address at which a local client reaches a listener bound to `address`. */
 const localAddressOf = (address: string): string =>
   ({ "0.0.0.0": "127.0.0.1", "::": "127.0.0.1" })[address] ?? address;
@@ -652,50 +592,3 @@ const tlsOf = (credentials: ServerCredentials, issuer: Issuer): TlsCredentials =
   chainPem: [...credentials.certificates, ...issuer.trustBundle],
   trustBundle: issuer.trustBundle,
 });
-
-/**
- * Compares the certificate with the clock at each check, instead of scheduling a wall time. A
- * corrected clock therefore leads to a new certificate at once (ADR 96).
- */
-function startCertificateRenewal(
-  issuer: Issuer,
-  names: ServerNames,
-  first: ServerCredentials,
-  { clock, timers, log }: RegistryDeps,
-  adopt: (renewed: ServerCredentials) => Promise<void>,
-): Timer {
-  let current = first;
-  let hasFailed = false;
-  let isCancelled = false;
-  const isDue = (): boolean => {
-    const ageMs = clock.wallMs() - current.issuedAtMs;
-    return ageMs < 0 || ageMs >= Math.min(DAY_MS, (current.notAfterMs - current.issuedAtMs) / 2);
-  };
-  const check = async (): Promise<void> => {
-    try {
-      if (hasFailed || isDue() || names.haveChanged) {
-        await issuer.renew();
-        current = await issuer.issueServer(names.certify());
-        await adopt(current);
-        log.info("server certificate renewed", {
-          until: new Date(current.notAfterMs).toISOString(),
-        });
-      }
-      hasFailed = false;
-    } catch (cause) {
-      if (!hasFailed)
-        log.error("failed to renew the server certificate; will retry", { cause: String(cause) });
-      hasFailed = true;
-    }
-    if (!isCancelled) timer = schedule();
-  };
-  const schedule = (): Timer =>
-    timers.after(Math.min(CHECK_MS, issuer.leafLifetimeMs / 10), () => void check());
-  let timer = schedule();
-  return {
-    cancel() {
-      isCancelled = true;
-      timer.cancel();
-    },
-  };
-}

@@ -1,0 +1,50 @@
+// Connects the latest version of the mesh to Consul's catalog. The Consul code is loaded only if it
+// is needed.
+import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
+import { type Clock, SeededRandom, type Timers } from "../../agent/base/clock.ts";
+import type { Log } from "../../agent/base/log.ts";
+import type { ConsulCatalogLink } from "../catalog/consul.ts";
+import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
+import type { Hub } from "../push/hub.ts";
+import { storedPart } from "../sources/part-change.ts";
+import type { ConsulAccess } from "../store/open-consul.ts";
+import type { Store } from "../store/store.ts";
+
+interface CatalogSyncDeps {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+/** Publishes the mesh's services to Consul's catalog. Undefined: Consul is not the registry. */
+export async function startCatalogSync(
+  access: ConsulAccess | undefined,
+  { clock, timers, log }: CatalogSyncDeps,
+  { store, hub }: { readonly store: Store; readonly hub: Hub },
+): Promise<ConsulCatalogLink | undefined> {
+  if (access === undefined) return undefined;
+  const { publishToConsul } = await import("../catalog/consul.ts");
+  const { openConsulClient } = await import("../store/open-consul.ts");
+  const { PREFIX_DEFAULT } = await import("../store/consul-state.ts");
+  const consul = openConsulClient(access);
+  const facts = () => hub.latest?.facts ?? EMPTY_MESH_INDEX;
+  const link = publishToConsul(PREFIX_DEFAULT, {
+    consul,
+    clock,
+    timers,
+    random: new SeededRandom(clock.wallMs()),
+    log,
+    services: () => facts().services.values(),
+    endpointsOf: (host) => facts().endpointsOf(host),
+    version: () => JSON.stringify(hub.latest?.position),
+    connectedHosts: () => hub.connectedHosts,
+    known: async () => storedPart(REGISTRY_SOURCE, await store.state()).services,
+  });
+  return {
+    ...link,
+    end: async () => {
+      await link.end();
+      consul.close();
+    },
+  };
+}

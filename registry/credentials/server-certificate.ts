@@ -1,0 +1,93 @@
+// The config server's own certificate: renews it, and signs agents' manifests with its key.
+import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import type { Log } from "../../agent/base/log.ts";
+import { openSigningKey, signText } from "../../agent/pki/signature.ts";
+import type { Issuer, ServerCredentials } from "../ca/issuer.ts";
+import type { ManifestSigner } from "../push/batch-signer.ts";
+
+const DAY_MS = 86_400_000;
+/** Interval at which to check the certificate and its names. */
+const CHECK_MS = 5_000;
+
+/** The names in the certificate: see registry/http/server-names.ts. */
+interface CertifiedNames {
+  readonly haveChanged: boolean;
+  certify(): Parameters<Issuer["issueServer"]>[0];
+}
+
+interface RenewalDeps {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+/**
+ * Signs manifests with the serving certificate, so that agents verify only one identity and one
+ * lifetime.
+ */
+export class ServerSigner implements ManifestSigner {
+  #current: { readonly key: CryptoKey; readonly certificates: readonly string[] } | undefined;
+
+  notAfterMs = 0;
+  /** Also used as the client certificate in requests to other servers. */
+  credentials: Pick<ServerCredentials, "keyPem" | "certificates"> | undefined;
+
+  async adopt({ keyPem, certificates, notAfterMs }: ServerCredentials): Promise<void> {
+    this.#current = { key: await openSigningKey(keyPem), certificates };
+    this.notAfterMs = notAfterMs;
+    this.credentials = { keyPem, certificates };
+  }
+
+  async sign(payload: string) {
+    if (this.#current === undefined) throw new Error("no signing key yet");
+    const { key, certificates } = this.#current;
+    return { payload, signature: await signText(key, payload), certificates };
+  }
+}
+
+/**
+ * Compares the certificate with the clock at each check, instead of scheduling a wall time. A
+ * corrected clock therefore leads to a new certificate at once (ADR 96).
+ */
+export function startCertificateRenewal(
+  issuer: Issuer,
+  names: CertifiedNames,
+  first: ServerCredentials,
+  { clock, timers, log }: RenewalDeps,
+  adopt: (renewed: ServerCredentials) => Promise<void>,
+): Timer {
+  let current = first;
+  let hasFailed = false;
+  let isCancelled = false;
+  const isDue = (): boolean => {
+    const ageMs = clock.wallMs() - current.issuedAtMs;
+    return ageMs < 0 || ageMs >= Math.min(DAY_MS, (current.notAfterMs - current.issuedAtMs) / 2);
+  };
+  const check = async (): Promise<void> => {
+    try {
+      if (hasFailed || isDue() || names.haveChanged) {
+        await issuer.renew();
+        current = await issuer.issueServer(names.certify());
+        await adopt(current);
+        log.info("server certificate renewed", {
+          until: new Date(current.notAfterMs).toISOString(),
+        });
+      }
+      hasFailed = false;
+    } catch (cause) {
+      if (!hasFailed)
+        log.error("failed to renew the server certificate; will retry", { cause: String(cause) });
+      hasFailed = true;
+    }
+    if (!isCancelled) timer = schedule();
+  };
+  const schedule = (): Timer =>
+    timers.after(Math.min(CHECK_MS, issuer.leafLifetimeMs / 10), () => void check());
+  let timer = schedule();
+  return {
+    cancel() {
+      isCancelled = true;
+      timer.cancel();
+    },
+  };
+}
