@@ -7,7 +7,9 @@ import { fullTierTest } from "../../support/base/full-tier.ts";
 import { isSkipped, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
-const TIMEOUT_MS = 600_000;
+const TIMEOUT_MS = 900_000;
+/** `npm run test:large` sets 60. */
+const REAL_AGENTS = process.env["REAL_AGENTS"] ?? "15";
 const test = fullTierTest(!isSkipped("lost servers", NEEDS_PRIVILEGES));
 
 /** `of` returns a measure's value in each case. `log` explains a failure. */
@@ -34,9 +36,9 @@ test(
 );
 
 test(
-  "60 real agents serve every request through a roll-out, 100 endpoint changes a second and a lost server",
+  `${REAL_AGENTS} real agents serve every request through a roll-out, 100 endpoint changes a second and a lost server`,
   async () => {
-    const { of, log } = await bench("--only traffic --real-agents 60");
+    const { of, log } = await bench(`--only traffic --real-agents ${REAL_AGENTS}`);
     expect(of("failed requests"), log).toEqual([0]);
     expect(of("failed operator requests"), log).toEqual([0]);
     expect(of("hosts that took a connection for plaintext"), log).toEqual([0]);

@@ -29,6 +29,8 @@ const identityOf = (workload: string): string =>
 interface Offsets {
   aheadMs: number;
   jumpedMs: number;
+  /** While set, only pass() advances the clock. The value is the real monotonic time of the stop. */
+  stoppedAtMs?: number | undefined;
 }
 
 type DecisionQuery = Extract<ServerMessage, { type: "decision" }>;
@@ -171,13 +173,16 @@ export class ReportingMesh {
 
   /**
    * Reports the same samples for three minutes, which fills every window of up to a minute with
-   * steady traffic.
+   * steady traffic. The clock is stopped meanwhile, so a slow machine leaves no gaps between them.
    */
   async steady(samples: { readonly [host: string]: readonly EdgeSample[] }): Promise<void> {
+    this.#clock.stoppedAtMs = performance.now();
     for (let minute = 0; minute < 3; minute++) {
       this.pass(60_000);
       for (const [host, edges] of Object.entries(samples)) await this.report(host, edges);
     }
+    this.#clock.aheadMs = aheadMsOf(this.#clock);
+    this.#clock.stoppedAtMs = undefined;
   }
 
   /**
@@ -233,11 +238,14 @@ export class ReportingMesh {
   }
 }
 
+const aheadMsOf = ({ aheadMs, stoppedAtMs }: Offsets): number =>
+  stoppedAtMs === undefined ? aheadMs : aheadMs - Math.floor(performance.now() - stoppedAtMs);
+
 function serve(directory: string, port: number, ahead: Offsets): Promise<Registry> {
   const real = systemClock();
   const clock = {
-    nowMs: () => real.nowMs() + ahead.aheadMs,
-    wallMs: () => real.wallMs() + ahead.aheadMs + ahead.jumpedMs,
+    nowMs: () => real.nowMs() + aheadMsOf(ahead),
+    wallMs: () => real.wallMs() + aheadMsOf(ahead) + ahead.jumpedMs,
   };
   return startRegistry(
     {
