@@ -43,6 +43,17 @@ test("readText decodes UTF-8 between invalid bytes, so prefixes and suffixes mat
   expect(textOf(bytesOf("\ufeffa byte order mark"))).toBe("\ufeffa byte order mark");
 });
 
+test("a long value with invalid bytes is decoded whole", () => {
+  const bytes = Uint8Array.from(
+    { length: 60_000 },
+    (_, i) => [0xf0, 0x9f, 0x98, 0x80, 0xff][i % 5] ?? 0,
+  );
+  const text = textOf(bytes);
+  expect(text).toBe("\u{1f600}\udcff".repeat(12_000));
+  expect(bytesOf(text)).toEqual(bytes);
+  expect(toByteString(text)).toBe("\xf0\x9f\x98\x80\xff".repeat(12_000));
+});
+
 test("toByteString has one character per byte", () => {
   expect(toByteString("gr\u00fcn\udcff")).toBe("gr\xc3\xbcn\xff");
 });

@@ -10,33 +10,60 @@ const latin1 = new TextDecoder("latin1");
 const utf8 = new TextDecoder("utf-8", { ignoreBOM: true });
 
 const ESCAPE_BASE = 0xdc00;
-/** With the `u` flag, the second half of a surrogate pair does not match. */
-const ESCAPED_BYTE = /[\udc80-\udcff]/u;
+const isEscape = (point: number): boolean => point >= 0xdc80 && point <= 0xdcff;
+const isSurrogate = (point: number): boolean => point >= 0xd800 && point <= 0xdfff;
+/** Code points per call of String.fromCodePoint(). A string for each would be many times slower. */
+const POINTS_MAX = 1_024;
 
 /** UTF-8 bytes of a text. The inverse of readText(). */
 export function bytesOf(text: string): Uint8Array {
   if (text.isWellFormed()) return encoder.encode(text);
   const bytes = new Uint8Array(text.length * 3);
   let length = 0;
-  for (const character of text) {
-    if (ESCAPED_BYTE.test(character)) bytes[length++] = character.charCodeAt(0) - ESCAPE_BASE;
-    else length += encoder.encodeInto(character, bytes.subarray(length)).written;
+  for (let at = 0; at < text.length; at++) {
+    const point = text.codePointAt(at) as number;
+    if (point > 0xffff) at++;
+    if (point < 0x80 || isEscape(point)) bytes[length++] = point & 0xff;
+    else length = writeSequence(bytes, length, isSurrogate(point) ? 0xfffd : point);
   }
   return bytes.slice(0, length);
+}
+
+/** Encodes a code point above ASCII. Returns the offset after it. */
+function writeSequence(bytes: Uint8Array, at: number, point: number): number {
+  const length = encodedLength(point);
+  for (let i = 1; i < length; i++)
+    bytes[at + i] = 0x80 | ((point >> (6 * (length - 1 - i))) & 0x3f);
+  bytes[at] = (0xf00 >> length) | (point >> (6 * (length - 1)));
+  return at + length;
 }
 
 /** Decodes bytes[start..end) as UTF-8, and escapes each invalid byte. */
 export function readText(bytes: Uint8Array, start: number, end: number): string {
   if (end - start > 8) {
     const text = utf8.decode(bytes.subarray(start, end));
-    if (!text.includes("\ufffd")) return text;
+    return text.includes("\ufffd") ? readEscaping(bytes, start, end) : text;
   }
   let text = "";
+  for (let at = start; at < end; at++) {
+    const byte = bytes[at] as number;
+    if (byte >= 0x80) return readEscaping(bytes, start, end);
+    text += String.fromCharCode(byte);
+  }
+  return text;
+}
+
+function readEscaping(bytes: Uint8Array, start: number, end: number): string {
+  let text = "";
   for (let at = start; at < end; ) {
-    const first = bytes[at] as number;
-    const point = first < 0x80 ? first : codePointAt(bytes, at, end);
-    text += String.fromCodePoint(point < 0 ? ESCAPE_BASE + first : point);
-    at += point < 0x80 ? 1 : encodedLength(point);
+    const points: number[] = [];
+    while (at < end && points.length < POINTS_MAX) {
+      const first = bytes[at] as number;
+      const point = first < 0x80 ? first : codePointAt(bytes, at, end);
+      points.push(point < 0 ? ESCAPE_BASE + first : point);
+      at += point < 0x80 ? 1 : encodedLength(point);
+    }
+    text += String.fromCodePoint(...points);
   }
   return text;
 }
@@ -55,8 +82,7 @@ function codePointAt(bytes: Uint8Array, at: number, end: number): number {
     point = (point << 6) | (byte & 0x3f);
   }
   const isOverlong = point < 0x80 || encodedLength(point) !== length;
-  const isSurrogate = point >= 0xd800 && point <= 0xdfff;
-  return isOverlong || isSurrogate || point > 0x10ffff ? -1 : point;
+  return isOverlong || isSurrogate(point) || point > 0x10ffff ? -1 : point;
 }
 
 const NON_ASCII = /[\x80-\uffff]/;
@@ -66,7 +92,10 @@ export const isAscii = (text: string): boolean => !NON_ASCII.test(text);
 export function toByteString(text: string): string {
   if (isAscii(text)) return text;
   const bytes = bytesOf(text);
-  return readLatin1(bytes, 0, bytes.length);
+  let result = "";
+  for (let at = 0; at < bytes.length; at += POINTS_MAX)
+    result += Reflect.apply(String.fromCharCode, undefined, bytes.subarray(at, at + POINTS_MAX));
+  return result;
 }
 
 /** Unlike toLowerCase(), never turns other characters, such as the Kelvin sign, into ASCII. */

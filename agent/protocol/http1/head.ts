@@ -74,6 +74,9 @@ export class Head {
   connectionCount = 0;
   /** Names that are always dropped while parsing, indexed by length. See read-fields.ts. */
   readonly alsoDrop: readonly (readonly Uint8Array[])[];
+  /** The values decoded so far, by field. Each rule and route may read the same long value. */
+  readonly #values: (string | undefined)[];
+  #hasValues = false;
 
   /**
    * `alsoDrop` lists lower-case names that a peer must not send through us, such as
@@ -83,12 +86,15 @@ export class Head {
     this.fields = new Int32Array(headersMax * 4);
     this.dropped = new Uint8Array(headersMax);
     this.alsoDrop = byLength(alsoDrop);
+    this.#values = Array.from({ length: headersMax });
   }
 
   /** Resets the record for the next message. */
   forget(bytes: Uint8Array, start: number): void {
     this.bytes = bytes;
     this.start = start;
+    if (this.#hasValues) this.#values.fill(undefined, 0, this.fieldCount);
+    this.#hasValues = false;
     this.fieldCount = 0;
     this.nameBits = 0;
     this.droppedCount = 0;
@@ -147,11 +153,13 @@ export class Head {
 
   /** The value as text. bytesOf() restores its bytes, also if they are not UTF-8. */
   value(index: number): string {
-    return readText(
+    this.#hasValues = true;
+    this.#values[index] ??= readText(
       this.bytes,
       this.fields[index * 4 + 2] as number,
       this.fields[index * 4 + 3] as number,
     );
+    return this.#values[index];
   }
 
   /**
@@ -250,6 +258,7 @@ export class RequestHead extends Head {
   scheme: "http" | "https" = "http";
   readonly #lastAuthority = new LastText();
   readonly #lastTarget = new LastText();
+  #target: string | undefined;
 
   constructor(headersMax = HEAD_LIMITS.headersMax, alsoDrop: readonly string[] = []) {
     super(headersMax, alsoDrop);
@@ -258,6 +267,12 @@ export class RequestHead extends Head {
   override forget(bytes: Uint8Array, start: number): void {
     super.forget(bytes, start);
     this.scheme = "http";
+    this.forgetTarget();
+  }
+
+  /** Discards the decoded target. Call it when the target's bytes change. */
+  forgetTarget(): void {
+    this.#target = undefined;
   }
 
   get method(): string {
@@ -282,7 +297,8 @@ export class RequestHead extends Head {
 
   /** The path and query as they are forwarded, after normalizeTarget(). */
   get target(): string {
-    return this.#lastTarget.read(this.bytes, this.targetStart, this.targetEnd);
+    this.#target ??= this.#lastTarget.read(this.bytes, this.targetStart, this.targetEnd);
+    return this.#target;
   }
 }
 

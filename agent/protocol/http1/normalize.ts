@@ -45,6 +45,7 @@ const OPTIONS = Uint8Array.from("options", (c) => c.charCodeAt(0));
  * matching. Returns 0 or an error code.
  */
 export function normalizeTarget(head: RequestHead, level: PathNormalization = "base"): number {
+  head.forgetTarget();
   if (head.targetForm === "absolute") toOriginForm(head);
   if (head.targetForm !== "origin" || level === "none") return 0;
   if ((head.pathMarks & (TARGET_PERCENT | TARGET_BACKSLASH)) !== 0) {

@@ -5,8 +5,10 @@ import fc from "fast-check";
 import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
 import { toByteString } from "../../base/bytes.ts";
 import { HEAD_LIMITS, RequestHead } from "./head.ts";
+import { normalizeTarget } from "./normalize.ts";
 import { NEED_MORE, refusalOf } from "./parse-error.ts";
 import { isWorthReading, readRequestHead } from "./read-request.ts";
+import { cutQuery } from "./strip.ts";
 
 const head = new RequestHead(100, ["x-forwarded-client-cert"]);
 
@@ -35,6 +37,18 @@ describe("a request head", () => {
     expect(head.name(1)).toBe("X-A");
     expect(head.bodyKind).toBe("none");
     expect(head.keepAlive).toBe(true);
+  });
+
+  test("returns no text of the previous head, or from before an edit of the target", () => {
+    const long = "a".repeat(300);
+    for (const value of ["1", "2"]) {
+      read(withFields(`x: ${value}\r\n`, `GET /${value}\\${long}?b&c HTTP/1.1`));
+      expect([head.joined("x"), head.target]).toEqual([value, `/${value}\\${long}?b&c`]);
+    }
+    normalizeTarget(head);
+    expect(head.target).toBe(`/2/${long}?b&c`);
+    cutQuery(head, head.queryStart, head.queryStart + 1);
+    expect(head.target).toBe(`/2/${long}?c`);
   });
 
   test("may follow one empty line, not two (9112 2.2)", () => {

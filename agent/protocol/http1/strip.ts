@@ -30,6 +30,7 @@ export function cutQuery(head: RequestHead, from: number, to: number): void {
   const end = isFirst && !isLast && bytes[to] === AMPERSAND ? to + 1 : to;
   const by = end - start;
   bytes.copyWithin(head.start + by, head.start, start);
+  head.forgetTarget();
   head.start += by;
   head.methodStart += by;
   head.methodEnd += by;

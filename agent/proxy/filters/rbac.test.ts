@@ -1,6 +1,6 @@
 // Tests the request attributes that policies match, from the head's bytes and from the original
 // destination.
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { app, ok, responding, sendRequest } from "../../../test/support/http/http-conversation.ts";
 import { MeshFixture, serverWith } from "../../../test/support/mesh/mesh-fixture.ts";
 import type { AuthorizationRule } from "../../policy/authorization-rules.ts";
@@ -51,4 +51,22 @@ test("destination.ip is the original destination, even if the app listens only o
 test("the :authority condition is case-insensitive", () => {
   const key = { is: "header", name: ":authority" } as const;
   expect(isDenied({ when: [{ key, values: ["server"] }] }, [])).toBe(true);
+});
+
+test("a long header or target is decoded once, however many rules read it", () => {
+  const long = "a".repeat(2_000);
+  const rules = Array.from({ length: 20 }, (): AuthorizationRule[] => [
+    { ...EVERYBODY, to: [{ paths: ["/other"] }] },
+    { ...EVERYBODY, when: [{ key: { is: "header", name: "x" }, values: ["other"] }] },
+  ]).flat();
+  const mesh = new MeshFixture();
+  const deny = [{ policy: "default/deny", rules: [...rules, EVERYBODY] }];
+  mesh.swapServer(serverWith({}, { authorization: { deny, allow: [] } }));
+  const decode = spyOn(TextDecoder.prototype, "decode");
+  const text = sendRequest(mesh, `GET /?${long} HTTP/1.1\r\nhost: a\r\nx: ${long}\r\nx: b\r\n\r\n`);
+  const decoded = decode.mock.calls.filter(([bytes]) => (bytes?.byteLength ?? 0) >= long.length);
+  decode.mockRestore();
+  expect(text).toStartWith("HTTP/1.1 403 ");
+  // The client's agent and the test's network decode them too.
+  expect(decoded.length).toBeWithin(2, 10);
 });

@@ -16,7 +16,7 @@ export class HeadCopy extends Head {
 
   copyFrom(head: Head): void {
     const { start, headEnd, fieldCount, fields, dropped } = head;
-    this.bytes = headEnd - start > BUFFER_BYTES ? new Uint8Array(headEnd - start) : this.#buffer;
+    this.forget(headEnd - start > BUFFER_BYTES ? new Uint8Array(headEnd - start) : this.#buffer, 0);
     copyBytes(head.bytes, start, headEnd, this.bytes, 0);
     this.fieldCount = Math.min(fieldCount, this.dropped.length);
     this.nameBits = head.nameBits;
