@@ -3,7 +3,7 @@ import { describe, expect, test } from "bun:test";
 import type { Runner } from "../../agent/os/process/exec.ts";
 import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
 import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./support/lab.ts";
-import { BACKENDS, planned, REVIEWS_UID, UNMANAGED_UID } from "./support/redirect-plan.ts";
+import { BACKENDS, planned, REVIEWS_UID, UNMANAGED_UID, VIP4 } from "./support/redirect-plan.ts";
 
 const TASK_PORT = 20_001;
 const PUBLISHED_PORT = 20_002;
@@ -92,7 +92,9 @@ async function check(lab: Lab, { backend, hasNft }: (typeof CASES)[number]): Pro
   expect([ofDatagram, ...ofDials]).toEqual(["silence", CLOSED, CLOSED, CLOSED, CLOSED, CLOSED]);
   for (const port of [SSH_PORT, OUTSIDE_PORT])
     expect(await dial(peer, HOST.ip, port)).toEqual(OPEN);
-  expect(await dial(local, PEER.ip, TASK_PORT)).toEqual(OPEN);
+  // A service's port may lie in the range, and its virtual IP is a local address.
+  for (const address of [PEER.ip, VIP4])
+    expect(await dial(local, address, TASK_PORT)).toEqual(OPEN);
   expect(await datagram(local, PEER.ip, TASK_PORT)).toBe("echo");
 
   await apply([TASK_PORT]);

@@ -17,7 +17,7 @@ const plan = {
     openPorts: [],
     portConflicts: [["127.0.0.2", 8080]],
     udpPorts: [],
-    defaultDeny: { tcp: [], udp: [] },
+    defaultDeny: { tcp: [], udp: [], listeners: [] },
     hasUdp: false,
     vip4: "240.240.0.0/16",
     vip6: "2001:2::/48",

@@ -5,32 +5,49 @@
 //
 // The chains run after conntrack and before NAT, so they also see ports that are published to
 // containers. They drop the packet, so that a client's retransmission succeeds after the update.
+//
+// Virtual IPs and egress listeners are local addresses too, but the redirect takes their traffic to
+// services. Broadcast and multicast addresses are not local, but they reach a task's socket.
+import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { portsText } from "../backends/nft.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 
 export function defaultDenyChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
-  const { tcp, udp } = guard.defaultDeny;
-  const deny = (match: string): string =>
-    rule(`${match} fib daddr type local counter drop`, "no Workload declares the port");
+  const { tcp, udp, listeners } = guard.defaultDeny;
+  if (udp.length === 0) return [];
+  const deny = (match: string, types = "local"): string =>
+    rule(`${match} fib daddr type ${types} counter drop`, "no Workload declares the port");
+  const datagrams = `udp dport ${portsText(udp)} udp dport != @udp_ports`;
   const denials = [
     ...(tcp.length === 0
       ? []
       : [deny(`${OPENS} tcp dport ${portsText(tcp)} tcp dport != @tcp_ports`)]),
-    ...(udp.length === 0
-      ? []
-      : [
-          rule("ct direction reply return", "replies"),
-          deny(`udp dport ${portsText(udp)} udp dport != @udp_ports`),
-        ]),
+    rule("ct direction reply return", "replies"),
+    deny(datagrams),
   ];
-  if (denials.length === 0) return [];
+  const toServices = (from: string): string[] =>
+    Object.entries({ ip: guard.vip4, ip6: guard.vip6 }).flatMap(([ip, range]) =>
+      ["meta l4proto tcp", `${ip} daddr . meta l4proto . th dport @endpoints_${ip}`].map((match) =>
+        rule(`${from}${ip} daddr ${range} ${match} return`, "virtual IPs"),
+      ),
+    );
+  const toListeners = listeners.map(([address, port]) =>
+    rule(
+      `${isIpv6Text(address) ? "ip6" : "ip"} daddr ${address} tcp dport ${port} return`,
+      "egress listener",
+    ),
+  );
   const hook = (name: string): string => `type filter hook ${name} priority -160; policy accept;`;
   return [
     {
       name: "default_deny_in",
       hook: hook("prerouting"),
-      rules: [rule('iif "lo" return', "checked on output"), ...denials],
+      rules: [
+        rule('iif "lo" return', "checked on output"),
+        ...toServices("iifname @bridges "),
+        ...denials,
+      ],
     },
     {
       name: "default_deny_out",
@@ -39,8 +56,15 @@ export function defaultDenyChains({ guard }: RedirectPlan, rule: MakeRule): Guar
         rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
         // The agent's datagrams to apps are in another conntrack zone than these replies.
         rule("udp sport @udp_ports return", "replies of workloads"),
+        ...toServices(""),
+        ...toListeners,
         ...denials,
       ],
+    },
+    {
+      name: "default_deny_udp",
+      hook: hook("input"),
+      rules: [deny(datagrams, "{ broadcast, multicast, anycast }")],
     },
   ];
 }

@@ -30,7 +30,7 @@ const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]):
     containerPort: 15_007,
     tproxyPorts: [],
     containerBridges: [],
-    defaultDeny: { tcp: [], udp: [] },
+    defaultDeny: { tcp: [], udp: [], listeners: [] },
     hasUdp: true,
     vip4: "240.240.0.0/16",
     vip6: "2001:2::/48",

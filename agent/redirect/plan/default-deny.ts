@@ -1,12 +1,14 @@
 // Plans `--default-deny-ports`. See agent/redirect/guard/default-deny.ts for the rule.
-import type { RedirectInput } from "./input.ts";
+import type { AddressPort, RedirectInput } from "./input.ts";
 import { appPorts, exempt, local, tcp, udp } from "./parts.ts";
-import type { Chain, PortRange, Rule } from "./rules.ts";
+import type { Chain, Match, PortRange, Rule } from "./rules.ts";
 import { udpPorts } from "./udp.ts";
 
 export interface DefaultDeny {
   readonly tcp: readonly PortRange[];
   readonly udp: readonly PortRange[];
+  /** The Sidecars' egress listeners in the TCP ranges. They lead to services, not to a task. */
+  readonly listeners: readonly AddressPort[];
 }
 
 /** SSH is never closed. A fail-open port must stay reachable without an agent. */
@@ -14,7 +16,11 @@ export function defaultDenyOf(input: RedirectInput): DefaultDeny {
   const { defaultDenyPorts = [], sshPorts, workloads } = input;
   const open = [...sshPorts, ...workloads.flatMap(({ openPorts = [] }) => openPorts)];
   const ranges = merged(defaultDenyPorts);
-  return { tcp: open.reduce(withoutPort, ranges), udp: ranges };
+  const listeners = workloads
+    .flatMap(({ listensAt = [] }) => listensAt)
+    .filter(([address]) => input.hasIpv6 || !address.includes(":"))
+    .filter(([, port]) => ranges.some(([first, last]) => first <= port && port <= last));
+  return { tcp: open.reduce(withoutPort, ranges), udp: ranges, listeners };
 }
 
 /** nft rejects overlapping ranges. */
@@ -60,18 +66,50 @@ export function planDefaultDeny(input: RedirectInput): Chain[] {
     verdict: leave,
     why: "replies of workloads",
   };
+  const toServices = (...from: readonly Match[]): Rule[] =>
+    [input.vip4, ...(input.hasIpv6 ? [input.vip6] : [])].flatMap((cidr) =>
+      [[tcp], [udp, { is: "in_set", set: "endpoints" } as const]].map((matches) => ({
+        matches: [...matches, ...from, { is: "to", cidr } as const],
+        verdict: leave,
+        why: "virtual IPs",
+      })),
+    );
+  const ofContainers = input.containerBridges.flatMap((name) =>
+    toServices({ is: "in_interface", name }),
+  );
+  const toListeners = denied.listeners.map(
+    ([cidr, port]): Rule => ({
+      matches: [tcp, { is: "to", cidr }, ports("to_ports", [[port, port]])],
+      verdict: leave,
+      why: "egress listener",
+    }),
+  );
+  const broadcasts: Rule[] = [
+    { matches: [udp, local], verdict: leave, why: "checked before NAT" },
+    { matches: [udp, { is: "transparent_socket" }], verdict: leave, why: "redirected" },
+    { matches: [udp, ports("to_ports", udpPorts(input))], verdict: leave, why: "workloads" },
+    { matches: [udp, ports("to_ports", denied.udp)], verdict: drop, why },
+  ];
   return [
     {
       name: "default_deny_in",
       table: "mangle",
       entry: { hook: "prerouting", matches: [{ is: "not_in_loopback" }] },
-      rules: rules.filter(hasPorts),
+      rules: [...ofContainers, ...rules].filter(hasPorts),
     },
     {
       name: "default_deny_out",
       table: "mangle",
       entry: { hook: "output", matches: [{ is: "out_loopback" }] },
-      rules: [exempt(input), ofWorkloads, ...rules].filter(hasPorts),
+      rules: [exempt(input), ofWorkloads, ...toServices(), ...toListeners, ...rules].filter(
+        hasPorts,
+      ),
+    },
+    {
+      name: "default_deny_udp",
+      table: "filter",
+      entry: { hook: "input", matches: [udp] },
+      rules: broadcasts.filter(hasPorts),
     },
   ];
 }

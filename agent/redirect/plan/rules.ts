@@ -175,6 +175,7 @@ export type ChainName =
   | "clients"
   | "default_deny_in"
   | "default_deny_out"
+  | "default_deny_udp"
   | "refuse_out"
   | "refuse_in"
   | "refuse_flow"
