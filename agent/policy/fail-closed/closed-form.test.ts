@@ -523,6 +523,40 @@ test("a Sidecar closes the direction that has an unknown field, or both", () => 
   });
 });
 
+describe("a Sidecar that may not select a workload also closes the one that it would replace", () => {
+  const sidecar = (name: string, spec: object): ResourceDocument => ({
+    ...networking("Sidecar", spec),
+    metadata: { name, namespace: "default" },
+  });
+  const labels = { app: "reviews" };
+  const ingress = (number: number) => [{ port: { number }, defaultEndpoint: "127.0.0.1:80" }];
+  const own = { ingress: ingress(7_000), inboundConnectionPool: { tcp: { maxConnections: 3 } } };
+  /** The ports that no service declares, with their endpoint and whether they have limits. */
+  const portsWith = (first: object, second: object): string[] => {
+    const { workloads } = hostOf([sidecar("a", first), sidecar("b", second)]);
+    return (workloads.find(({ name }) => name === "reviews")?.ports ?? [])
+      .filter(({ services }) => services.length === 0)
+      .map((one) => `${one.appPort} ${one.defaultEndpoint?.address} ${one.pool !== undefined}`);
+  };
+  const selecting = { workloadSelector: { labels }, ingress: ingress(6_000) };
+  const partial = { ...selecting, workloadSelector: { labels, expressions: [] } };
+  const closed = ["6000 unix:///dev/null true", "7000 unix:///dev/null true"];
+
+  test.each([
+    ["another that selects it", partial, { ...own, workloadSelector: { labels } }],
+    ["the namespace's default", partial, own],
+    ["after an unknown field beside the selector", { ...selecting, during: "night" }, own],
+  ])("%s", (_, first, second) => expect(portsWith(first, second)).toEqual(closed));
+
+  test("a Sidecar that certainly selects it still replaces the others", () => {
+    const unknownEgress = { ...selecting, outboundTrafficPolicy: { mode: "ASK" } };
+    expect(portsWith(unknownEgress, own)).toEqual(["6000 127.0.0.1 false"]);
+    expect(portsWith({ ...own, workloadSelector: { labels } }, partial)).toEqual([
+      "7000 127.0.0.1 true",
+    ]);
+  });
+});
+
 test("a GatewayClass with an unknown field gets a controller that no host is", () => {
   const spec = { controllerName: "ironmesh.dev/gateway-controller", parametersRef: { name: "a" } };
   const closed = failClosedForm(at("GatewayClass", spec, "gateway.networking.k8s.io/v1"));

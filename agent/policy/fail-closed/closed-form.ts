@@ -170,10 +170,7 @@ const CLOSERS: Readonly<Record<KindWith<"ifFieldUnsupported", "custom">, Closer>
   ServiceEntry: withObjectSpec((document, reader, path) =>
     withSpec(document, closedServiceEntry(document.spec, reader, path)),
   ),
-  Sidecar: withObjectSpec((document, reader, path) => ({
-    ...document,
-    spec: closedSidecar(document.spec, reader, path),
-  })),
+  Sidecar: withObjectSpec(closedSidecar),
   // A Gateway whose class is dropped would be served. One whose class has a foreign controller is not.
   GatewayClass: (document, reader, path) => {
     reader.read(document.spec, path);

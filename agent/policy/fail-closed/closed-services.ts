@@ -1,6 +1,6 @@
 // Fail-closed forms of ServiceEntry and Sidecar. Dropping either would open traffic: a service that
 // is not declared bypasses its rules, and a port that is not declared is not guarded.
-import { isMapping, type Mapping } from "../../api/schema/document.ts";
+import { isMapping, type Mapping, type ResourceDocument } from "../../api/schema/document.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
 
 /**
@@ -34,10 +34,24 @@ const NO_EGRESS = {
 const NO_APP = "unix:///dev/null";
 
 /**
- * An unknown outbound part denies all outbound traffic. An unknown inbound part makes the `ingress`
- * ports refuse all clients. Any other unknown part does both.
+ * Annotation on the form of a Sidecar that may select more workloads than the original. It must not
+ * replace their own Sidecar (sidecar-scope.ts).
  */
-export function closedSidecar(spec: object, reader: DocumentReader, path: FieldPath): Mapping {
+export const SELECTS_MORE = "ironmesh.dev/selects-more";
+
+/** The `ingress` entry of a port that stays guarded and refuses all clients. */
+export const closedIngress = (number: number) => ({ port: { number }, defaultEndpoint: NO_APP });
+
+/**
+ * An unknown outbound part denies all outbound traffic. An unknown inbound part makes the `ingress`
+ * ports refuse all clients. Any other unknown part does both, and may have narrowed the selector.
+ */
+export function closedSidecar(
+  document: ResourceDocument & { readonly spec: object },
+  reader: DocumentReader,
+  path: FieldPath,
+): ResourceDocument {
+  const { spec, metadata } = document;
   const known = reader.readDeep(spec, path);
   const unknown = Object.entries(spec).flatMap(([name, value]) =>
     known[name] === value ? [] : name,
@@ -45,15 +59,16 @@ export function closedSidecar(spec: object, reader: DocumentReader, path: FieldP
   const isOnlyIn = (names: readonly string[]): boolean =>
     unknown.every((name) => names.includes(name));
   const ingress = mappingsIn(known["ingress"]).flatMap(({ port }) =>
-    isMapping(port) && port["number"] !== undefined
-      ? { port: { number: port["number"] }, defaultEndpoint: NO_APP }
-      : [],
+    isMapping(port) && typeof port["number"] === "number" ? closedIngress(port["number"]) : [],
   );
-  return {
+  const closed = {
     ...known,
     ...(isOnlyIn(INBOUND_FIELDS) ? {} : NO_EGRESS),
     ...(isOnlyIn(OUTBOUND_FIELDS) || known["ingress"] === undefined ? {} : { ingress }),
   };
+  if (isOnlyIn([...INBOUND_FIELDS, ...OUTBOUND_FIELDS])) return { ...document, spec: closed };
+  const annotations = { ...metadata.annotations, [SELECTS_MORE]: "true" };
+  return { ...document, metadata: { ...metadata, annotations }, spec: closed };
 }
 
 const mappingsIn = (list: unknown): Mapping[] =>

@@ -2,6 +2,7 @@
 // imports.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/
 import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
+import { closedIngress, SELECTS_MORE } from "../../fail-closed/closed-services.ts";
 import type { EgressListener, SidecarScope } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
 import { isExportedTo } from "../../match/exported.ts";
@@ -30,6 +31,23 @@ interface Imports {
 
 const isCalledExplicitly = ({ bind, captureMode }: Listener): boolean =>
   bind !== undefined || captureMode === "NONE";
+
+const selectsMore = ({ isFailClosed, annotations }: Sidecar): boolean =>
+  isFailClosed === true && annotations?.[SELECTS_MORE] !== undefined;
+
+/**
+ * Any of these Sidecars may be the one that applies (ADR 40). The first already denies all outbound
+ * traffic. The ports of all stay guarded and refuse clients, and the last one's limits hold.
+ */
+function closedWith(first: Sidecar, others: readonly Sidecar[]): Sidecar {
+  const specs = [first, ...others].map(({ spec }) => spec);
+  const ports = new Set(
+    specs.flatMap(({ ingress = [] }) => ingress.map(({ port }) => port.number)),
+  );
+  const pools = specs.flatMap(({ inboundConnectionPool }) => inboundConnectionPool ?? []);
+  const ingress = [...ports].map(closedIngress);
+  return { ...first, spec: { ...first.spec, ingress, inboundConnectionPool: pools.at(-1) } };
+}
 
 export class SidecarScopes {
   readonly #sidecars: readonly Sidecar[];
@@ -78,19 +96,21 @@ export class SidecarScopes {
 
   /**
    * The Sidecar that selects the workload, else its namespace's, else the mesh's. Among several,
-   * the first wins.
+   * the first wins. A fail-closed form that may not select the workload replaces no other Sidecar.
    */
   sidecarOf({ namespace, labels }: Viewer): Sidecar | undefined {
     const own = this.#sidecars.filter((one) => one.namespace === namespace);
-    return (
-      own.find(
+    const isDefault = ({ spec }: Sidecar): boolean => spec.workloadSelector === undefined;
+    const candidates = [
+      ...own.filter(
         ({ spec: { workloadSelector: by } }) => by && labelsMatch(by.labels ?? {}, labels),
-      ) ??
-      own.find(({ spec }) => spec.workloadSelector === undefined) ??
-      this.#sidecars.find(
-        (one) => one.namespace === this.#rootNamespace && one.spec.workloadSelector === undefined,
-      )
-    );
+      ),
+      ...own.filter(isDefault),
+      ...this.#sidecars.filter((one) => one.namespace === this.#rootNamespace && isDefault(one)),
+    ];
+    const certain = candidates.findIndex((one) => !selectsMore(one));
+    const [first, ...others] = certain < 0 ? candidates : candidates.slice(0, certain + 1);
+    return first === undefined || others.length === 0 ? first : closedWith(first, others);
   }
 
   #canSee(
