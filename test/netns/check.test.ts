@@ -93,6 +93,17 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     await lab.runner.run(["nft", "-f", "-"], table);
     expect((await order())[0]?.hint).toContain("nft delete chain ip other out");
     await lab.runner.run(["nft", "delete", "table", "ip", "other"]);
+    // Only nft's JSON syntax can express these names.
+    for (const name of ["other table", "counter"]) {
+      const at = { family: "ip", table: name };
+      const chain = { ...at, name: "out", type: "nat", hook: "output", prio: -150 };
+      const redirect = { ...at, chain: "out", expr: [{ redirect: null }] };
+      const run = (...nftables: object[]) =>
+        lab.runner.run(["nft", "-j", JSON.stringify({ nftables })]);
+      await run({ table: { family: "ip", name } }, { chain }, { rule: redirect });
+      expect((await order())[0]?.hint).toContain(`ip ${name} out`);
+      await run({ delete: { table: { family: "ip", name } } });
+    }
     await removeRedirect(lab.runner);
   });
 

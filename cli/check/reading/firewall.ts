@@ -75,14 +75,20 @@ async function withRules(
   table: ListedTable,
   timeoutMs: number,
 ): Promise<Result<readonly ListedTable[], NotChecked>> {
-  // nft parses its arguments as a script, so it cannot list a table with an unusual name.
-  if (OUR_TABLES.test(table.name) || !/^\w+ [A-Za-z_][\w./-]*$/.test(table.name))
-    return ok([table]);
-  const words = ["list", "table", ...table.name.split(" ")];
-  const ran = await runProgram(["nft", "-y", "-t", ...words], timeoutMs);
-  if (ran.stderr.includes("No such file or directory")) return ok([]);
-  return tablesIn(`nft ${words.join(" ")}`, ran);
+  if (OUR_TABLES.test(table.name)) return ok([table]);
+  const [family = "", name = ""] = table.name.split(" ");
+  const list = (...words: string[]) => runProgram(["nft", "-y", "-t", "list", ...words], timeoutMs);
+  const ran = PLAIN_NAME.test(table.name) ? await list("table", family, name) : undefined;
+  if (ran?.stderr.includes("No such file or directory")) return ok([]);
+  if (ran !== undefined && !ran.stderr.includes("syntax error"))
+    return tablesIn(`nft list table ${table.name}`, ran);
+  // nft 1.0.6 accepts no quoted name, and no keyword such as `counter`.
+  const all = tablesIn(`nft list ruleset ${family}`, await list("ruleset", family));
+  return all.ok ? ok(all.value.filter((one) => one.name === table.name)) : all;
 }
+
+/** nft parses its arguments as a script, so no other name may be an argument. */
+const PLAIN_NAME = /^\w+ [A-Za-z_][\w./-]*$/;
 
 function tablesIn(command: string, ran: Finished): Result<readonly ListedTable[], NotChecked> {
   if (ran.code !== 0) return err(failed(command, ran));
