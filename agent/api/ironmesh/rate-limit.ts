@@ -35,7 +35,7 @@ const by = fields({
     .regex(HEADER_NAME, { error: "must be the name of a header" })
     .optional()
     .describe(
-      "One bucket per value of this request header. Requests without the header share one bucket, as do datagrams. Clients control the header, so combine it with `identity` if they are not trusted.",
+      "One bucket per value of this request header. Requests that lack or repeat the header share one bucket, as do datagrams. Clients control the header, so combine it with `identity` if they are not trusted.",
     ),
 }).check(
   across((given, report) => {

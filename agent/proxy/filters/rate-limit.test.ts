@@ -103,6 +103,14 @@ describe("a rate limit", () => {
     ]);
   });
 
+  test("by header counts a repeated header as absent, so that more lines give no new bucket", () => {
+    const mesh = limited([limit({ byHeader: "x-user" })]);
+    const twice = (second: string) => GET(`X-User: a\r\nX-User: ${second}\r\n`);
+    expect(codes(mesh, twice("1"), twice("2"), twice("3"), GET())).toEqual([
+      ...["200", "200", "429", "429"],
+    ]);
+  });
+
   test("by identity counts each caller separately", () => {
     const mesh = limited([limit({ byIdentity: true })]);
     expect(codes(mesh, GET(), GET(), GET())).toEqual(["200", "200", "429"]);

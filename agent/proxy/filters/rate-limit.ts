@@ -12,7 +12,7 @@ import type { AuthzInput, ReachedPort } from "../../policy/authz/attributes.ts";
 import { matchesOperations } from "../../policy/authz/authorize.ts";
 import { clientAddress } from "../../policy/authz/client-address.ts";
 import type { RateLimit } from "../../policy/local-workload.ts";
-import type { Caller, RequestView } from "../../policy/request-view.ts";
+import { type Caller, type RequestView, repeatedValues } from "../../policy/request-view.ts";
 import type { KeyedBuckets } from "../../resilience/keyed-buckets.ts";
 import { type Rate, rateOf, returnToken, takeToken } from "../../resilience/token-bucket.ts";
 import type { Inbound } from "../context/arrival.ts";
@@ -121,7 +121,7 @@ class Limit {
     const { byIdentity, byAddress, byHeader, name, slot } = this.#config;
     if (!byIdentity && byAddress === undefined && byHeader === undefined) return -1;
     const identity = byIdentity ? (caller.identity ?? "") : "";
-    const value = byHeader === undefined ? undefined : request?.header(byHeader);
+    const value = byHeader === undefined ? undefined : request && onlyValue(request, byHeader);
     const header = value === undefined ? "" : `=${value.slice(0, HEADER_CHARS_MAX)}`;
     // No part contains a newline. The slot identifies the limit, workload and rate.
     const network = networkOf(clientAddress(attributes));
@@ -155,6 +155,15 @@ class Limit {
     ]);
     return { ...reply, body: `${reply.body} (${name})\n` };
   }
+}
+
+/**
+ * Undefined if the header is absent or repeated. Apps differ in which line they read, so a further
+ * line must not select a new bucket (ADR 101).
+ */
+function onlyValue(request: RequestView, name: string): string | undefined {
+  const value = request.header(name);
+  return repeatedValues(request, name, value) === undefined ? value : undefined;
 }
 
 const namesPortsOnly = ({ ports: _, notPorts: __, ...rest }: OperationMatch): boolean =>
