@@ -1,7 +1,7 @@
 // Evaluates `meshctl explain --from A --to B`. Resolves the names to identities and ports, and
 // explains the call for each workload that it may reach.
 
-import { claimPathOf } from "../../api/schema/policy-values.ts";
+import { claimPathOf, isHostHeader } from "../../api/schema/policy-values.ts";
 import type {
   ExplainError,
   ExplainQuery,
@@ -9,7 +9,7 @@ import type {
   ExplainResult,
 } from "../../api/session/explain.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { reachedPort } from "../authz/clauses.ts";
+import { barePath, reachedPort } from "../authz/clauses.ts";
 import { userIn } from "../authz/recorded-claims.ts";
 import { portOf } from "../gateway-ports.ts";
 import type { InboundPort } from "../local-workload.ts";
@@ -299,11 +299,20 @@ function requestWith(
 
 const TOKEN = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
 const SERVER_NAME = /^[a-zA-Z0-9_.-]{1,255}$/;
+const NOT_NORMAL = /\/\.{1,2}(?:[/;]|$)|\/\/|\\|%(?![0-9a-f]{2})/i;
+/** The bytes whose percent-encoded form the agent decodes or rejects. */
+const DECODED = /[\w.~/\\\0-]/;
+
 /**
- * Matches paths that are not normalised. The agent normalises paths before policies see them (RFC
- * 3986 6.2.2), but this code does not.
+ * The agent normalises paths before policies see them (RFC 3986 6.2.2), but this code does not. It
+ * does not change the query.
  */
-const NOT_NORMAL = /\/\.{1,2}(?:[/?;]|$)|\/\/|%(?:2[ef]|5c)|\\|[^\x21-\x7e]/i;
+function isNormal(target: string): boolean {
+  const path = barePath(target);
+  if (!path.startsWith("/") || /[^\x21-\x7e]|#/.test(target) || NOT_NORMAL.test(path)) return false;
+  const codes = (path.match(/%../g) ?? []).map((triplet) => Number.parseInt(triplet.slice(1), 16));
+  return !codes.some((code) => DECODED.test(String.fromCharCode(code)));
+}
 
 const invalid = (message: string): ExplainError => ({
   code: "invalid_question",
@@ -315,12 +324,14 @@ function queryProblem(query: ExplainQuery): ExplainError | undefined {
   const { method, path, headers, address, serverName } = query;
   if (method !== undefined && !TOKEN.test(method))
     return invalid("the method is not a valid HTTP method");
-  if (path !== undefined && (!path.startsWith("/") || NOT_NORMAL.test(path)))
+  if (path !== undefined && !isNormal(path))
     return invalid(
-      "the path must begin with `/` and be normalised: no `.`, `..` or empty segments, and all but visible ASCII percent-encoded",
+      "the path must begin with `/` and be normalised: no `.`, `..` or empty segments, all but visible ASCII percent-encoded, and no letter, digit or slash percent-encoded",
     );
   const field = headers?.find(([name]) => !TOKEN.test(name) && claimPathOf(name) === undefined);
   if (field !== undefined) return invalid(`${JSON.stringify(field[0])} is not a header name`);
+  if (headers?.some(([name]) => isHostHeader(name)))
+    return invalid("Host is not an ordinary header: give it as the request's host (--host)");
   if (address !== undefined && canonicalAddress(address) === undefined)
     return invalid(`${JSON.stringify(address)} is not an IP address`);
   if (serverName !== undefined && !SERVER_NAME.test(serverName))
