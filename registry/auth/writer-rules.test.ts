@@ -347,6 +347,17 @@ test("the regexes of a namespace are bounded by their compiled size", () => {
   expect(check?.(created, [one])[0]?.reason).toContain("more than 32768 instructions in regexes");
 });
 
+test("the values in a namespace's policies are bounded, because a request may visit each", () => {
+  const paths = Array.from({ length: 9_000 }, (_, i) => `/${i}`);
+  const one = {
+    ...resource("AuthorizationPolicy", "{}"),
+    spec: { rules: [{ to: [{ operation: { paths } }] }] },
+  };
+  const created = [{ before: undefined, after: one, subject: one }];
+  expect(check?.(created, [])).toEqual([]);
+  expect(check?.(created, [one])[0]?.reason).toContain("more than 16384 values in policies");
+});
+
 test("a wildcard or many hosts do not multiply a writer's routes past the quota", () => {
   const matches = (count: number): string =>
     Array.from({ length: count }, (_, i) => `{uri: {exact: /${i}}}`).join();

@@ -37,6 +37,8 @@ import { workloadViolations } from "./workload-rules.ts";
 export const NAMESPACE_RESOURCES_MAX = 500;
 export const NAMESPACE_CHARS_MAX = 1_048_576;
 const NAMESPACE_ROUTES_MAX = 2_000;
+/** One request may be compared with each value, once for each line of a repeated header. */
+const NAMESPACE_POLICY_VALUES_MAX = 16_384;
 export const PROBLEMS_MAX = 100;
 
 type Rule<K extends Kind> = (spec: SpecOfKind[K], own: NamespaceView) => Iterable<Violation>;
@@ -168,6 +170,12 @@ function quotaProblems(
       routeCountOf,
     ],
     [REGEX_SIZE_SUM_MAX, "instructions in regexes", ({ spec }) => regexSizeIn(spec)],
+    [
+      NAMESPACE_POLICY_VALUES_MAX,
+      "values in policies (AuthorizationPolicy and RateLimit)",
+      ({ kind, spec }) =>
+        ["AuthorizationPolicy", "RateLimit"].includes(kind) ? valuesIn(spec) : 0,
+    ],
     [NAMESPACE_CHARS_MAX, "characters of JSON", (one) => JSON.stringify(one).length],
   ];
   return quotas.flatMap(([max, unit, sizeOf]) => {
@@ -179,6 +187,12 @@ function quotaProblems(
     return { path: "", reason, severity: "error" as const };
   });
 }
+
+/** Counts each list and mapping too. checkResource() has bounded the depth. */
+const valuesIn = (value: unknown): number =>
+  typeof value === "object" && value !== null
+    ? Object.values(value).reduce((sum: number, inner) => sum + valuesIn(inner), 1)
+    : 1;
 
 const HOST_FILES = ["caCertificates", "caCrl", "clientCertificate", "privateKey"] as const;
 
