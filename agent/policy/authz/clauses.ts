@@ -19,6 +19,7 @@ import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { clientAddress } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
 import {
+  comparedPath,
   type Matcher,
   matchesAnywhere,
   matchesExactly,
@@ -155,7 +156,7 @@ export function operationMiss(
   if (!isAnyOf(methods, request.method)) return "methods";
   if (isExcludedBy(notMethods, request.method)) return "notMethods";
   if (paths !== undefined || notPaths !== undefined) {
-    const path = barePath(request.path);
+    const path = comparedPath(barePath(request.path));
     if (!isAnyOf(paths, path, matchesPath)) return "paths";
     if (isExcludedBy(notPaths, path, matchesPath)) return "notPaths";
   }

@@ -1,5 +1,7 @@
 // Pattern matchers for AuthorizationPolicy. As in Istio, the pattern syntax depends on the field.
 
+import { percentEncoded } from "../../base/bytes.ts";
+
 export type Matcher = (pattern: string, value: string) => boolean;
 
 /**
@@ -12,6 +14,18 @@ export function matchesPattern(pattern: string, value: string): boolean {
   if (pattern.endsWith("*")) return value.startsWith(pattern.slice(0, -1));
   return pattern === value;
 }
+
+/** A triplet, or a character that a URI must encode. `{*}` and `{**}` belong to templates. */
+const SPELLINGS = /%[0-9a-f]{1,2}|\{\*{1,2}\}|["<>^`{|}]/gi;
+
+/**
+ * Returns the one spelling in which policies compare a path or a pattern. Hexadecimal digits are in
+ * upper case (RFC 3986 6.2.2.1), and the characters that RFC 3986 3.3 excludes are encoded.
+ */
+export const comparedPath = (text: string): string =>
+  text.replace(SPELLINGS, (part) =>
+    part.length === 1 ? percentEncoded(part) : part.toUpperCase(),
+  );
 
 /** For paths, which may be templates (Envoy: uri_template). */
 export const matchesPath: Matcher = (pattern, value) =>

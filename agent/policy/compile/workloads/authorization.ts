@@ -17,6 +17,7 @@ import type {
   SourceMatch,
 } from "../../authorization-rules.ts";
 import { AUTHORITY } from "../../authz/clauses.ts";
+import { comparedPath } from "../../authz/patterns.ts";
 import { comparedHost } from "../../match/hosts.ts";
 import type { Rule } from "../inputs/rule.ts";
 import type { ExtAuthzProviders } from "./ext-authz.ts";
@@ -183,11 +184,16 @@ export const compileOperation = (
   ignoresTrailingSlash = false,
 ): OperationMatch => ({
   ...rest,
-  ...(ignoresTrailingSlash ? given("paths", rest.paths?.flatMap(withSlashVariants)) : {}),
-  ...(ignoresTrailingSlash ? given("notPaths", rest.notPaths?.flatMap(withSlashVariants)) : {}),
+  ...given("paths", pathPatterns(rest.paths, ignoresTrailingSlash)),
+  ...given("notPaths", pathPatterns(rest.notPaths, ignoresTrailingSlash)),
   ...given("ports", ports?.map(Number)),
   ...given("notPorts", notPorts?.map(Number)),
 });
+
+const pathPatterns = (patterns: Patterns | undefined, ignoresTrailingSlash: boolean) =>
+  patterns
+    ?.map(comparedPath)
+    .flatMap((one) => (ignoresTrailingSlash ? withSlashVariants(one) : one));
 
 /**
  * Expands a pattern to match with and without a trailing slash. `/a/*` matches `/a/`, so it must
