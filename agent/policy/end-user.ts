@@ -2,6 +2,7 @@
 // policies and routes use.
 // https://istio.io/latest/docs/reference/config/security/conditions/
 import type { Patterns } from "./authorization-rules.ts";
+import { matchingSteps } from "./match/matching-steps.ts";
 
 export type Claims = { readonly [name: string]: unknown };
 
@@ -61,8 +62,10 @@ export function isPrincipalOf(pattern: string, { claims }: EndUser): boolean {
   );
 }
 
-export const isAnyPrincipal = (patterns: Patterns, user: EndUser | undefined): boolean =>
-  user !== undefined && patterns.some((pattern) => isPrincipalOf(pattern, user));
+export function isAnyPrincipal(patterns: Patterns, user: EndUser | undefined): boolean {
+  matchingSteps.total += 4 * patterns.length;
+  return user !== undefined && patterns.some((pattern) => isPrincipalOf(pattern, user));
+}
 
 /**
  * Formats `ISSUER/SUBJECT` for display. Undefined if there is no valid token, or it lacks either

@@ -14,6 +14,7 @@ import { claimAt, claimMatches, type EndUser, isAnyPrincipal, principalText } fr
 import type { InboundPort } from "../local-workload.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import { comparedHost } from "../match/hosts.ts";
+import { matchingSteps, stepsToRead } from "../match/matching-steps.ts";
 import { type Caller, type RequestView, repeatedValues } from "../request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { clientAddress } from "./client-address.ts";
@@ -54,6 +55,7 @@ export function ruleMiss(
   action: Action,
 ): RulePart | undefined {
   const { from, to, when } = rule;
+  matchingSteps.total += 1 + from.length + when.length;
   if (action === "allow" && input.request === undefined && needsHttp(rule)) return "http";
   if (from.length > 0 && !isAnySource(from, input)) return "from";
   if (to.length > 0 && !isAnyOperation(to, input)) return "to";
@@ -82,6 +84,7 @@ function isAnySource(from: readonly SourceMatch[], input: AuthzInput): boolean {
 }
 
 export function isAnyOperation(to: readonly OperationMatch[], input: AuthzInput): boolean {
+  matchingSteps.total += to.length;
   for (const operation of to) if (operationMiss(operation, input) === undefined) return true;
   return false;
 }
@@ -149,14 +152,22 @@ export function operationMiss(
   operation: OperationMatch,
   { destination, request }: AuthzInput,
 ): OperationClause | undefined {
-  const { ports, notPorts, methods, notMethods, paths, notPaths } = operation;
+  const { ports, notPorts } = operation;
+  matchingSteps.total += (ports?.length ?? 0) + (notPorts?.length ?? 0);
   if (ports !== undefined && !ports.includes(destination.port)) return "ports";
   if (notPorts?.includes(destination.port)) return "notPorts";
-  if (request === undefined) return undefined;
-  if (!isAnyOf(methods, request.method)) return "methods";
-  if (isExcludedBy(notMethods, request.method)) return "notMethods";
+  return request && requestMiss(operation, request);
+}
+
+function requestMiss(operation: OperationMatch, request: RequestView): OperationClause | undefined {
+  const { methods, notMethods, paths, notPaths } = operation;
+  if (methods !== undefined || notMethods !== undefined) {
+    const method = read(request.method);
+    if (!isAnyOf(methods, method)) return "methods";
+    if (isExcludedBy(notMethods, method)) return "notMethods";
+  }
   if (paths !== undefined || notPaths !== undefined) {
-    const path = comparedPath(barePath(request.path));
+    const path = read(pathOf(request.path));
     if (!isAnyOf(paths, path, matchesPath)) return "paths";
     if (isExcludedBy(notPaths, path, matchesPath)) return "notPaths";
   }
@@ -172,10 +183,27 @@ function hostMiss(
   request: RequestView,
 ): "hosts" | "notHosts" | undefined {
   if (hosts === undefined && notHosts === undefined) return undefined;
-  const host = comparedHost(request.authority);
-  const matches = (pattern: string): boolean => matchesPresent(comparedHost(pattern), host);
-  if (hosts !== undefined && !hosts.some(matches)) return "hosts";
-  return notHosts?.some(matches) ? "notHosts" : undefined;
+  const host = comparedHost(read(request.authority));
+  if (!isAnyOf(hosts, host, matchesHost)) return "hosts";
+  return isExcludedBy(notHosts, host, matchesHost) ? "notHosts" : undefined;
+}
+
+const matchesHost: Matcher = (pattern, host) => matchesPresent(comparedHost(pattern), host);
+
+/** Counts one pass over a value of the request, and returns the value. */
+function read<Value extends string | undefined>(value: Value): Value {
+  matchingSteps.total += stepsToRead(value);
+  return value;
+}
+
+/** The target that was read last, and its path. Each rule may read the same long target. */
+const last = { target: "", path: "" };
+
+function pathOf(target: string): string {
+  if (target !== last.target) last.path = comparedPath(barePath(target));
+  // Also stores an equal target, because the same string is compared in constant time.
+  last.target = target;
+  return last.path;
 }
 
 /** HTTP conditions are skipped for an opaque connection. */
@@ -190,7 +218,7 @@ export function conditionMiss(
     if (values !== undefined && !userMatches(key, values, user)) return "values";
     return notValues !== undefined && userMatches(key, notValues, user) ? "notValues" : undefined;
   }
-  const value = conditionValue(key, input);
+  const value = read(conditionValue(key, input));
   switch (key.is) {
     case "source.ip":
     case "remote.ip":
@@ -222,6 +250,8 @@ function headerMiss(
   action: Action,
 ): ConditionClause | undefined {
   if (lines === undefined) return valueMiss(values, notValues, joined, matchesPresent);
+  // Finding and joining a line costs more than comparing it.
+  matchingSteps.total += 4 * lines.length;
   const misses = [joined, ...lines].map((value) =>
     valueMiss(values, notValues, value, matchesPresent),
   );
@@ -318,7 +348,10 @@ const isExcludedBy = (
 ): boolean => unwanted !== undefined && value !== undefined && matchesAny(unwanted, value, matches);
 
 function matchesAny(patterns: Patterns, value: string, matches: Matcher): boolean {
-  for (const pattern of patterns) if (matches(pattern, value)) return true;
+  for (const pattern of patterns) {
+    matchingSteps.total += stepsToRead(pattern);
+    if (matches(pattern, value)) return true;
+  }
   return false;
 }
 
@@ -335,7 +368,11 @@ const isInside = (blocks: Patterns | undefined, address: string): boolean =>
 /** Keyed by the list itself, which lives as long as its snapshot. */
 const parsedBlocks = new WeakMap<readonly string[], AddressBlocks>();
 
+/** The steps to parse the address that a list of blocks is searched for. */
+const ADDRESS_STEPS = 64;
+
 function blocksOf(texts: readonly string[]): AddressBlocks {
+  matchingSteps.total += ADDRESS_STEPS + texts.length;
   let blocks = parsedBlocks.get(texts);
   if (blocks === undefined) {
     blocks = addressBlocks(texts);

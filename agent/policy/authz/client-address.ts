@@ -3,6 +3,7 @@
 // its client's address, so with N trusted proxies the Nth entry from the end is used (Envoy:
 // xff_num_trusted_hops).
 import { canonicalAddress } from "../match/address-block.ts";
+import { matchingSteps, stepsToRead } from "../match/matching-steps.ts";
 import type { AuthzInput } from "./attributes.ts";
 
 export const FORWARDED_FOR = "x-forwarded-for";
@@ -14,8 +15,16 @@ export const FORWARDED_FOR = "x-forwarded-for";
 export function clientAddress({ caller, destination, request }: AuthzInput): string {
   const { trustedProxies } = destination;
   if (trustedProxies === undefined) return caller.address;
-  const chain = request?.header(FORWARDED_FOR)?.split(",") ?? [];
-  return addressIn(chain.at(-trustedProxies)?.trim()) ?? caller.address;
+  const chain = request?.header(FORWARDED_FOR) ?? "";
+  matchingSteps.total += stepsToRead(chain);
+  return addressIn(entryFromEnd(chain, trustedProxies)?.trim()) ?? caller.address;
+}
+
+/** The last entry is number 1. Does not split the chain, because the client chooses its length. */
+function entryFromEnd(chain: string, number: number): string | undefined {
+  let end = chain.length;
+  for (let i = 1; i < number && end > 0; i++) end = chain.lastIndexOf(",", end - 1);
+  return end > 0 ? chain.slice(chain.lastIndexOf(",", end - 1) + 1, end) : undefined;
 }
 
 /** Some proxies write `192.0.2.1:4711` or `[2001:db8::1]:4711`. */

@@ -1,6 +1,6 @@
 // Tests matching HTTP and TCP routes, and choosing weighted destinations.
 
-import { describe, expect, test } from "bun:test";
+import { describe, expect, spyOn, test } from "bun:test";
 import fc from "fast-check";
 import { NO_HEADERS } from "../default-route.ts";
 import type { RequestView } from "../request-view.ts";
@@ -74,6 +74,24 @@ describe("uri", () => {
     const routes = routesOf(...Array(50).fill(uri("(?:.*a){20}b", "regex")), {});
     expect(routeIn(routes, request({ path: `/${"a".repeat(200)}` }))).toBeUndefined();
     expect(routeIn(routes, request({ path: "/short" }))?.name).toBe("50");
+  });
+
+  test("reading a long value counts against the budget without a regex too", () => {
+    const other = { name: "x", match: { is: "exact", value: "b" } } as const;
+    const routes = routesOf(...Array.from({ length: 2_000 }, () => ({ headers: [other] })), {});
+    const routeOf = (length: number) =>
+      routeIn(routes, request({ headers: { x: "a".repeat(length) } }))?.name;
+    expect([routeOf(8_000), routeOf(60_000)]).toEqual(["2000", undefined]);
+  });
+
+  test("a query is split once, however many routes read it", () => {
+    const other = { name: "x", match: { is: "exact", value: "b" } } as const;
+    const routes = routesOf(...Array.from({ length: 20 }, () => ({ queryParams: [other] })));
+    const split = spyOn(String.prototype, "split");
+    const route = routeIn(routes, request({ path: "/?x=once&x=b" }));
+    const splits = split.mock.calls.length;
+    split.mockRestore();
+    expect([route, splits]).toEqual([undefined, 1]);
   });
 
   test("the budget suffices for 800 ordinary regexes", () => {

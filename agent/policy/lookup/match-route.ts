@@ -6,6 +6,8 @@ import { unreachable } from "../../base/assert.ts";
 import { claimAt, claimMatches } from "../end-user.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import { wildcardMatches } from "../match/hosts.ts";
+import { CHARS_PER_STEP, matchingSteps, stepsToRead } from "../match/matching-steps.ts";
+import { RegexCache } from "../match/regex-cache.ts";
 import { RegexBudget, RegexProgram } from "../match/regex-program.ts";
 import { type RequestView, repeatedValues } from "../request-view.ts";
 import type {
@@ -137,21 +139,28 @@ export function pickDestination(
  */
 function matchesHttp(match: HttpMatch, request: RequestView): boolean {
   return (
-    matchesText(match.method, request.method) &&
+    (match.method === undefined || matchesString(match.method, read(request.method))) &&
     matchesUri(match, request.path) &&
     matchesHeaders(match, request) &&
-    matchesText(match.authority, request.authority) &&
-    matchesText(match.scheme, request.scheme) &&
+    (match.authority === undefined || matchesString(match.authority, read(request.authority))) &&
+    (match.scheme === undefined || matchesString(match.scheme, request.scheme)) &&
     (match.queryParams === undefined || matchesQuery(match.queryParams, request.path)) &&
     (match.claims === undefined || match.claims.every((one) => hasClaim(one, request))) &&
     !match.withoutClaims?.some((one) => hasClaim(one, request))
   );
 }
 
-const matchesText = (match: StringMatch | undefined, value: string): boolean =>
-  match === undefined || matchesString(match, value);
+/** Charges the budget for one pass over a long value of the request, and returns the value. */
+function read<Value extends string | undefined>(value: Value): Value {
+  if (value === undefined || value.length < CHARS_PER_STEP) return value;
+  budget.allowFor(value.length);
+  budget.spend(stepsToRead(value));
+  return value;
+}
 
 function matchesString(match: StringMatch, value: string | undefined): boolean {
+  // A regex counts its own steps.
+  if (match.is !== "regex" || value === undefined) budget.spend(1);
   if (value === undefined) return false;
   switch (match.is) {
     case "exact":
@@ -170,9 +179,10 @@ function matchesString(match: StringMatch, value: string | undefined): boolean {
 function matchesUri({ uri, ignoreUriCase }: HttpMatch, path: string): boolean {
   if (uri === undefined) return true;
   const query = path.indexOf("?");
-  const bare = query < 0 ? path : path.slice(0, query);
+  const bare = read(query < 0 ? path : path.slice(0, query));
   if (ignoreUriCase !== true || uri.is === "regex" || uri.is === "present")
     return matchesString(uri, bare);
+  budget.spend(stepsToRead(uri.value));
   const wanted = uri.value.toLowerCase();
   const given = bare.toLowerCase();
   return uri.is === "exact" ? given === wanted : given.startsWith(wanted);
@@ -181,15 +191,16 @@ function matchesUri({ uri, ignoreUriCase }: HttpMatch, path: string): boolean {
 function matchesHeaders(match: HttpMatch, request: RequestView): boolean {
   if (match.headers !== undefined)
     for (const header of match.headers)
-      if (!matchesHeader(header, request, request.header(header.name))) return false;
+      if (!matchesHeader(header, request, read(request.header(header.name)))) return false;
   if (match.withoutHeaders !== undefined)
-    for (const header of match.withoutHeaders) if (isThere(header, request)) return false;
+    for (const header of match.withoutHeaders)
+      if (budget.isExceeded || isThere(header, request)) return false;
   return true;
 }
 
 /** For `withoutHeaders`, Istio treats an absent header as empty, except in a presence match. */
 function isThere(header: NamedMatch, request: RequestView): boolean {
-  const value = request.header(header.name);
+  const value = read(request.header(header.name));
   return matchesHeader(header, request, header.match.is === "present" ? value : (value ?? ""));
 }
 
@@ -201,6 +212,8 @@ function matchesHeader(
 ): boolean {
   const lines = repeatedValues(request, name, joined);
   if (lines === undefined) return matchesString(match, joined);
+  // Finding and joining a line costs more than comparing it.
+  budget.spend(2 * lines.length);
   for (const line of lines) if (matchesString(match, line)) return true;
   return false;
 }
@@ -226,53 +239,45 @@ export function routesByClaims(port: ServicePort): boolean {
 }
 const claimPorts = new WeakMap<ServicePort, boolean>();
 
-function matchesQuery(wanted: readonly NamedMatch[], path: string): boolean {
-  const query = queryOf(path);
-  return wanted.every(({ name, match }) => matchesString(match, queryValue(query, name)));
+const matchesQuery = (wanted: readonly NamedMatch[], path: string): boolean =>
+  wanted.every(({ name, match }) => matchesString(match, queryValueOf(path, name)));
+
+/** The query that was read last. Each route may read the same long query. */
+let lastQuery = { path: "", values: new Map<string, string>() };
+
+/**
+ * Returns the first value of that name without percent-decoding, as Envoy does. Undefined if the
+ * path has no parameter of that name.
+ */
+export function queryValueOf(path: string, name: string): string | undefined {
+  // Also stores an equal path, because the same string is compared in constant time.
+  if (path === lastQuery.path) lastQuery.path = path;
+  else lastQuery = { path, values: parseQuery(path) };
+  return lastQuery.values.get(name);
 }
 
-function queryOf(path: string): string {
+function parseQuery(path: string): Map<string, string> {
+  const values = new Map<string, string>();
   const at = path.indexOf("?");
-  return at < 0 ? "" : path.slice(at + 1);
-}
-
-/** Returns undefined if the path has no parameter of that name. */
-export const queryValueOf = (path: string, name: string): string | undefined =>
-  queryValue(queryOf(path), name);
-
-/** Returns the first value of that name without percent-decoding, as Envoy does. */
-function queryValue(query: string, name: string): string | undefined {
-  for (const pair of query.split("&")) {
+  const pairs = at < 0 ? [] : path.slice(at + 1).split("&");
+  matchingSteps.total += 4 * pairs.length;
+  for (const pair of pairs) {
     const equals = pair.indexOf("=");
-    if ((equals < 0 ? pair : pair.slice(0, equals)) !== name || pair === "") continue;
-    return equals < 0 ? "" : pair.slice(equals + 1);
+    const name = equals < 0 ? pair : pair.slice(0, equals);
+    if (pair !== "" && !values.has(name)) values.set(name, pair.slice(name.length + 1));
   }
-  return undefined;
+  return values;
 }
 
 function matchesRegex(match: StringMatch & { is: "regex" }, value: string): boolean {
   if (budget.isExceeded) return false;
-  const program = programOf(match);
+  const program = programs.of(match, match.value);
   // `apply` rejects such a regex, so only a damaged or foreign snapshot has one.
   if (program === "unusable") return budget.spend(Number.POSITIVE_INFINITY);
   return program.matches(value, budget);
 }
 
-/** Keyed by the match object, so that programs are freed with their snapshot. */
-const programs = new WeakMap<StringMatch, RegexProgram | "unusable">();
-/** A route is copied for each of its hosts and ports. The copies share a program. */
-const byPattern = new Map<string, WeakRef<RegexProgram>>();
-const PATTERNS_MAX = 8_192;
-
-function programOf(match: StringMatch & { is: "regex" }): RegexProgram | "unusable" {
-  const known = programs.get(match);
-  if (known !== undefined) return known;
-  const program = byPattern.get(match.value)?.deref() ?? RegexProgram.compile(match.value);
-  programs.set(match, program ?? "unusable");
-  if (byPattern.size >= PATTERNS_MAX) byPattern.clear();
-  if (program !== undefined) byPattern.set(match.value, new WeakRef(program));
-  return program ?? "unusable";
-}
+const programs = new RegexCache(RegexProgram.compile);
 
 const subnets = new WeakMap<readonly string[], AddressBlocks>();
 

@@ -1,5 +1,6 @@
 // Tests regex path rewrites.
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
+import { Matcher, RE2JS } from "re2js";
 import { rewritePath } from "./rewrite-path.ts";
 
 test("capture groups are substituted into the rewrite (Envoy's examples)", () => {
@@ -19,4 +20,31 @@ test("`$` is literal, a doubled backslash is one, and a missing capture is empty
 
 test("a path that does not match is unchanged", () => {
   expect(rewritePath({ match: "^/b$", rewrite: "/c" }, "/a")).toBe("/a");
+});
+
+test("capture groups count against the budget, because the search copies them at each step", () => {
+  const path = `/${"a".repeat(1_000)}`;
+  expect(rewritePath({ match: "(a?)".repeat(100), rewrite: "" }, "/aa")).toBe("/");
+  expect(
+    rewritePath({ match: `^/${"(a?)".repeat(100)}.*`, rewrite: "/\\1" }, path),
+  ).toBeUndefined();
+  expect(rewritePath({ match: "^/(a)(a)(a)(.*)", rewrite: "/\\1" }, path)).toBe("/a");
+});
+
+test("a replacement that exceeds the budget is not built", () => {
+  const group = spyOn(Matcher.prototype, "group");
+  const result = rewritePath({ match: ".+", rewrite: "\\0".repeat(1_000) }, "/".repeat(10_000));
+  const copies = group.mock.calls.length;
+  group.mockRestore();
+  expect(result).toBeUndefined();
+  expect(copies).toBeWithin(1, 101);
+});
+
+test("the copies of a route for several hosts share one compiled regex", () => {
+  const compile = spyOn(RE2JS, "compile");
+  const rules = Array.from({ length: 5 }, () => ({ match: "^/shared", rewrite: "/b" }));
+  const paths = rules.map((rule) => rewritePath(rule, "/shared"));
+  const compiles = compile.mock.calls.length;
+  compile.mockRestore();
+  expect([new Set(paths), compiles]).toEqual([new Set(["/b"]), 1]);
 });

@@ -4,16 +4,20 @@
 import { type Matcher, RE2JS } from "re2js";
 import { regexReason } from "../../api/schema/regex.ts";
 import { toByteString } from "../../base/bytes.ts";
+import { RegexCache } from "../match/regex-cache.ts";
 import { RegexBudget } from "../match/regex-program.ts";
 import type { Rewrite } from "../routing.ts";
 
 type UriRegex = NonNullable<Rewrite["uriRegex"]>;
 
-/** Keyed by the rule object, so that compiled regexes are freed with their snapshot. */
-const compiled = new WeakMap<UriRegex, RE2JS | "invalid">();
+const patterns = new RegexCache((match) =>
+  regexReason(match) === undefined ? RE2JS.compile(toByteString(match)) : undefined,
+);
 
 /** The library's search is about this many times cheaper than a step of the budget. */
 const SEARCH_DISCOUNT = 4;
+/** This many capture groups double the cost of a search, which copies them at each step. */
+const GROUPS_PER_SEARCH = 16;
 const budget = new RegexBudget();
 
 /**
@@ -21,16 +25,12 @@ const budget = new RegexBudget();
  * budget. A pattern that `apply` would have rejected leaves the path unchanged.
  */
 export function rewritePath(rule: UriRegex, path: string): string | undefined {
-  let pattern = compiled.get(rule);
-  if (pattern === undefined) {
-    const isUsable = regexReason(rule.match) === undefined;
-    pattern = isUsable ? RE2JS.compile(toByteString(rule.match)) : "invalid";
-    compiled.set(rule, pattern);
-  }
-  if (pattern === "invalid") return path;
+  const pattern = patterns.of(rule, rule.match);
+  if (pattern === "unusable") return path;
   budget.reset();
   budget.allowFor(path.length);
-  const stepsPerByte = pattern.programSize() / SEARCH_DISCOUNT;
+  const searches = 1 + pattern.groupCount() / GROUPS_PER_SEARCH;
+  const stepsPerByte = (searches * pattern.programSize()) / SEARCH_DISCOUNT;
   const matcher = pattern.matcher(path);
   let text = "";
   let at = 0;
@@ -38,7 +38,6 @@ export function rewritePath(rule: UriRegex, path: string): string | undefined {
   while (budget.spend(stepsPerByte * (path.length - at) + rule.rewrite.length)) {
     if (!matcher.find()) return text + path.slice(at);
     const replacement = substituted(rule.rewrite, (n) => groupOf(matcher, n));
-    budget.spend(replacement.length);
     text += path.slice(at, matcher.start()) + replacement;
     at = matcher.end();
   }
@@ -54,5 +53,10 @@ const substituted = (rewrite: string, group: (number: number) => string): string
     code === "\\" ? code : group(Number(code)),
   );
 
-const groupOf = (matcher: Matcher, number: number): string =>
-  number <= matcher.groupCount() ? (matcher.group(number) ?? "") : "";
+/** Charges the budget for the group's text. The result is empty once the budget is exceeded. */
+function groupOf(matcher: Matcher, number: number): string {
+  if (budget.isExceeded || number > matcher.groupCount()) return "";
+  const text = matcher.group(number) ?? "";
+  budget.spend(text.length);
+  return text;
+}

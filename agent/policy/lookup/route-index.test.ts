@@ -1,6 +1,6 @@
 // Tests the path index over HTTP routes.
 
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import fc from "fast-check";
 import { NO_HEADERS } from "../default-route.ts";
 import type { RequestView } from "../request-view.ts";
@@ -66,4 +66,16 @@ test("the index still finds routes after thousands of unknown paths", () => {
   const index = new RouteIndex(routes);
   for (let i = 0; i < 5_000; i++) index.find(request(`/made-up-${i}/`));
   expect(index.find(request("/7/x"))?.name).toBe("7");
+});
+
+test("the index keeps no part of a long path, whose length the client chooses", () => {
+  const routes = Array.from({ length: 20 }, (_, i) =>
+    route({ uri: { is: "prefix", value: `/${i}/` } }, i),
+  );
+  const index = new RouteIndex(routes);
+  const set = spyOn(Map.prototype, "set");
+  const found = [`/7/${"a".repeat(2_000)}`, "/8/a"].map((one) => index.find(request(one))?.name);
+  const keys = set.mock.calls.map(([key]) => key);
+  set.mockRestore();
+  expect([found, keys]).toEqual([["7", "8"], ["/8"]]);
 });

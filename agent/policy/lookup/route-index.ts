@@ -1,14 +1,16 @@
 // Speeds up route matching in long route lists. The candidate routes are computed once per first
 // path segment, such as `/api` for `/api/orders` and `/api/users`.
 
+import { matchingSteps } from "../match/matching-steps.ts";
 import type { RequestView } from "../request-view.ts";
 import type { HttpRoute } from "../routing.ts";
 import { routeIn } from "./match-route.ts";
 
 /** Shorter lists are scanned linearly. */
 const INDEXED_FROM = 16;
-/** Bounds the cache, because clients choose the paths. */
+/** These bound the cache, because clients choose the paths. A key retains its whole path. */
 const SEGMENTS_MAX = 1_024;
+const PATH_CHARS_MAX = 256;
 
 export class RouteIndex {
   readonly #routes: readonly HttpRoute[];
@@ -29,6 +31,8 @@ export class RouteIndex {
     const segment = segmentOf(path);
     let found = this.#bySegment.get(segment);
     if (found === undefined) {
+      if (path.length > PATH_CHARS_MAX) return this.#routes;
+      matchingSteps.total += this.#routes.length;
       if (this.#bySegment.size >= SEGMENTS_MAX) this.#bySegment.clear();
       found = this.#routes.filter((route) => mayMatch(route, segment));
       this.#bySegment.set(segment, found);

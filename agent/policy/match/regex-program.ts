@@ -4,19 +4,17 @@
 import { RE2Set } from "re2js";
 import { regexReason } from "../../api/schema/regex.ts";
 import { toByteString } from "../../base/bytes.ts";
+import { matchingSteps } from "./matching-steps.ts";
 
-// A step visits one instruction at one position, and takes up to about 40 ns.
 const STEPS_MIN = 50_000;
 const STEPS_PER_BYTE = 256;
 const STEPS_MAX = 1_000_000;
 
 /**
- * The steps that all regexes together may take for one request. The limit grows with the longest
- * value, so that many small requests cannot cost much more than one large request.
+ * The steps that one request's regexes and other route matches may take together. The limit grows
+ * with the longest value, so that many small requests cannot cost much more than one large request.
  */
 export class RegexBudget {
-  /** The steps of all budgets of this thread so far. */
-  static threadSteps = 0;
   #steps = 0;
   #limit = STEPS_MIN;
 
@@ -40,7 +38,7 @@ export class RegexBudget {
   spend(steps: number): boolean {
     this.#steps += steps;
     if (this.isExceeded) return false;
-    RegexBudget.threadSteps += steps;
+    matchingSteps.total += steps;
     return true;
   }
 }

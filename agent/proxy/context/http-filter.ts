@@ -108,4 +108,6 @@ export interface FilterChain {
   readonly afterRouting: readonly HttpFilter[];
   /** The filters for a resumed request, indexed by a position that is the same in all snapshots. */
   readonly byPosition: readonly (HttpFilter | undefined)[];
+  /** True once the policies of one request have taken many matching steps. */
+  isExpensive: boolean;
 }

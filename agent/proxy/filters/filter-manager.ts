@@ -2,6 +2,7 @@
 // forwarding plan. A request that no filter pauses, mutates or watches causes no allocation here.
 import { networkOf } from "../../base/net/ip-text.ts";
 import { clientAddress } from "../../policy/authz/client-address.ts";
+import { matchingSteps } from "../../policy/match/matching-steps.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import type { Share } from "../../resilience/fair-shares.ts";
@@ -23,6 +24,9 @@ import type { FieldPlan, ForwardPlan, LocalReply } from "../http/request/traffic
 import { mutatedHeader, mutatedPlan, mutatedView, withMutations } from "./mutations.ts";
 
 const NO_MUTATIONS: readonly RequestMutation[] = [];
+
+/** Up to 80 µs, or the time to proxy a few requests. */
+const CHEAP_STEPS_MAX = 2_000;
 
 /** The chain position of the filter that returned each pause. */
 const pausedAt = new WeakMap<Pause, number>();
@@ -61,6 +65,10 @@ export class FilterManager implements FilterRequest {
     this.view = proxy.headView;
   }
 
+  get isExpensive(): boolean {
+    return this.#chain.isExpensive;
+  }
+
   /** The network of the client that trusted proxies name for the current request. */
   get client(): string | undefined {
     return this.isProxied ? this.clientKey : undefined;
@@ -71,6 +79,13 @@ export class FilterManager implements FilterRequest {
    * request; the handler must then route it and call finish().
    */
   run(pause: Pause | undefined): LocalReply | Pause | undefined {
+    const before = matchingSteps.total;
+    const result = this.#run(pause);
+    if (matchingSteps.total - before > CHEAP_STEPS_MAX) this.#chain.isExpensive = true;
+    return result;
+  }
+
+  #run(pause: Pause | undefined): LocalReply | Pause | undefined {
     const { headView } = this.#proxy;
     headView.setUser(undefined, undefined);
     this.#reset(headView, pause);

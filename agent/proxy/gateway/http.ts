@@ -47,7 +47,7 @@ import { dropForged } from "./sanitize-headers.ts";
 const EXTERNAL_BODY_TIMEOUT_MS = 60_000;
 
 export class GatewayHandler implements RequestHandler {
-  readonly hasRoutes = true;
+  readonly mayQueue = true;
   readonly #proxy: ProxyContext;
   readonly #caller: Caller;
   #view: MeshView;

@@ -34,14 +34,14 @@ export interface RequestHandler {
    * Tracing settings from the snapshot of the last decision. Undefined if requests are not traced.
    */
   readonly tracing?: Tracing | undefined;
-  /** The namespace of the workload whose policies apply, at an inbound port or a gateway. */
+  /** The namespace of the workload that sends or receives the requests, or of the gateway. */
   readonly namespace?: string | undefined;
   /** Applies if the agent has no `bodyTimeoutMs`. Absent or 0: a body has no time limit. */
   readonly defaultBodyTimeoutMs?: number;
   /** The handler for HTTP/2 clients, if it differs. */
   readonly forHttp2?: RequestHandler;
-  /** True if it matches routes. Its requests may then wait in the RoutingQueue. */
-  readonly hasRoutes?: boolean;
+  /** True if it matches routes or expensive policies. Its requests may wait in the RoutingQueue. */
+  readonly mayQueue?: boolean;
   /** True if gRPC-Web requests are translated to gRPC. */
   readonly takesGrpcWeb?: boolean | undefined;
   /** Returns whether a request that became a tunnel would still be allowed. */

@@ -219,7 +219,7 @@ export class HttpConnection
       return pause.isAdmitted
         ? handler.decide(head, pause.before, this.#stream)
         : localReply(FAILURES.routing_overloaded);
-    const queued = handler.hasRoutes ? this.context.routingQueue.pauseFor(this, pause) : undefined;
+    const queued = handler.mayQueue ? this.context.routingQueue.pauseFor(this, pause) : undefined;
     return queued ?? handler.decide(head, pause, this.#stream);
   }
 

@@ -1,5 +1,5 @@
-// Tests that requests with expensive regexes cannot fill one loop iteration (ADR 106).
-import { expect, test } from "bun:test";
+// Tests that requests with expensive routes or policies cannot fill one loop iteration (ADR 106).
+import { expect, spyOn, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { enterGateway, GATEWAY } from "../../../test/support/gateway/gateway-fixture.ts";
 import { app, dial, GET, ok, responding } from "../../../test/support/http/http-conversation.ts";
@@ -7,10 +7,11 @@ import { Http2End } from "../../../test/support/http/http2-end.ts";
 import {
   forwardRoute,
   MeshFixture,
+  serverWith,
   service,
   VIP,
 } from "../../../test/support/mesh/mesh-fixture.ts";
-import { RegexBudget } from "../../policy/match/regex-program.ts";
+import { matchingSteps } from "../../policy/match/matching-steps.ts";
 import type { HttpRoute } from "../../policy/routing.ts";
 import { STEPS_PER_ITERATION_MAX } from "./routing-queue.ts";
 
@@ -40,9 +41,9 @@ function meshWith(isGateway = false): MeshFixture {
 /** Advances until `isDone`. Checks that the work was split, and that no iteration had too much. */
 function expectBoundedIterations(mesh: MeshFixture, isDone: () => boolean): void {
   const stepsAt = new Map<number, number>();
-  let before = RegexBudget.threadSteps;
+  let before = matchingSteps.total;
   mesh.clock.until(() => {
-    const [nowMs, steps] = [mesh.clock.nowMs(), RegexBudget.threadSteps - before];
+    const [nowMs, steps] = [mesh.clock.nowMs(), matchingSteps.total - before];
     stepsAt.set(nowMs, (stepsAt.get(nowMs) ?? 0) + steps);
     before += steps;
     return isDone();
@@ -104,11 +105,53 @@ test("a request that waits too long gets 503, and runs no regex", () => {
   const clients = Array.from({ length: REQUESTS }, () => dial(mesh));
   for (const client of clients) client.send(SLOW);
   mesh.clock.until(() => mesh.client.plane.context.pausedRequests > 0);
-  const before = RegexBudget.threadSteps;
+  const before = matchingSteps.total;
   mesh.clock.stall(10_000);
   mesh.clock.pass(1_000);
-  expect(RegexBudget.threadSteps - before).toBeLessThan(1.5 * STEPS_PER_ITERATION_MAX);
+  expect(matchingSteps.total - before).toBeLessThan(1.5 * STEPS_PER_ITERATION_MAX);
   const texts = clients.map(({ text }) => text).join();
-  expect(texts).toContain("waiting for the regular expressions");
+  expect(texts).toContain("waiting for their routes and policies");
   expect(countIn(texts, 404) + countIn(texts, 503)).toBe(REQUESTS);
+});
+
+/** Sends the requests in one iteration. Returns whether one had to wait, and the statuses. */
+function burst(mesh: MeshFixture, side: "client" | "server", count: number): [boolean, string[]] {
+  const clients = Array.from({ length: count }, () => dial(mesh));
+  for (const client of clients) client.send(REPEATED);
+  let hasWaited = false;
+  mesh.clock.until(() => {
+    hasWaited ||= mesh[side].plane.context.pausedRequests > 0;
+    return clients.every(({ text }) => text !== "");
+  });
+  return [hasWaited, [...new Set(clients.map(({ text }) => text.slice(9, 12)))]];
+}
+const REPEATED = `GET /a HTTP/1.1\r\nhost: server\r\n${"x: a\r\n".repeat(50)}\r\n`;
+
+test("routes without a regex count against an iteration too", () => {
+  const headers = [{ name: "x", match: { is: "exact", value: "b" } }] as const;
+  const routes = Array.from({ length: 500 }, () => ({ ...forwardRoute(), matches: [{ headers }] }));
+  const mesh = new MeshFixture({ network: { latencyMs: 0 } });
+  mesh.swapClient({ services: [service({}, routes)] });
+  expect(burst(mesh, "client", 40)).toEqual([true, ["404"]]);
+});
+
+test("inbound requests wait only on a port whose policies are expensive", () => {
+  const burstWith = (count: number) => {
+    const values = Array.from({ length: count }, (_, i) => `v${i}`);
+    const when = [{ key: { is: "header", name: "x" }, values }] as const;
+    const allow = [{ policy: "default/many", rules: [{ from: [], to: [], when }] }];
+    const mesh = new MeshFixture({ network: { latencyMs: 0 } });
+    mesh.swapServer(serverWith({}, { authorization: { deny: [], allow } }));
+    return burst(mesh, "server", 16);
+  };
+  expect(burstWith(8_000)).toEqual([true, ["403"]]);
+  expect(burstWith(8)).toEqual([false, ["403"]]);
+});
+
+test("a workload's waiting requests count for its namespace", () => {
+  const mesh = meshWith();
+  const take = spyOn(mesh.client.plane.context.pausedRequestQuota, "take");
+  for (let i = 0; i < REQUESTS; i++) dial(mesh).send(SLOW);
+  mesh.clock.until(() => mesh.client.plane.context.pausedRequests > 0);
+  expect(take.mock.calls[0]).toEqual(["workload default/client", 1, "default"]);
 });

@@ -1,16 +1,16 @@
-// Bounds the regex work of one loop iteration (ADR 106). Each request has its own budget, but one
-// read can carry hundreds of pipelined requests or HTTP/2 streams.
+// Bounds the matching work of one loop iteration (ADR 106). The work of each request is bounded,
+// but one read can carry hundreds of pipelined requests or HTTP/2 streams.
 //
 // Once an iteration has used its steps, further requests pause before any filter runs. Later
 // iterations resume them, one caller after another. A caller's new requests queue behind its
 // waiting ones, so the other callers' requests find the next iteration's steps unused.
 import type { Deadline } from "../../base/timer-wheel.ts";
-import { RegexBudget } from "../../policy/match/regex-program.ts";
+import { matchingSteps } from "../../policy/match/matching-steps.ts";
 import type { OpenConnection } from "../connection/open-connections.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 import type { Pause } from "./paused-request.ts";
 
-/** Up to 80 ms. Ordinary regexes need far less for all requests of an iteration. */
+/** Up to 80 ms. Ordinary routes need far less for all requests of an iteration. */
 export const STEPS_PER_ITERATION_MAX = 2_000_000;
 const RESUMED_PER_ITERATION_MAX = 256;
 const WAIT_MAX_MS = 10_000;
@@ -56,9 +56,9 @@ export class RoutingQueue {
   readonly #queues = new Map<unknown, Set<QueuedRouting>>();
   /** The loop's clock advances only between iterations, so its time identifies one. */
   #iterationMs = 0;
-  /** `RegexBudget.threadSteps` at the first check of this iteration. */
+  /** `matchingSteps.total` at the first check of this iteration. */
   #stepsBefore = 0;
-  /** `RegexBudget.threadSteps` at the last check that found steps left and no request waiting. */
+  /** `matchingSteps.total` at the last check that found steps left and no request waiting. */
   #stepsWhenFree = 0;
 
   constructor(context: ThreadContext) {
@@ -68,12 +68,12 @@ export class RoutingQueue {
 
   /**
    * Returns a pause if the connection's request must wait. `before` is the pause from which it
-   * resumes. Costs one comparison while no regex runs.
+   * resumes. Costs one comparison while no route or policy is matched.
    */
   pauseFor(connection: OpenConnection, before: Pause | undefined): QueuedRouting | undefined {
-    if (RegexBudget.threadSteps === this.#stepsWhenFree) return undefined;
+    if (matchingSteps.total === this.#stepsWhenFree) return undefined;
     if (this.#hasStepsLeft() && this.#queues.size === 0) {
-      this.#stepsWhenFree = RegexBudget.threadSteps;
+      this.#stepsWhenFree = matchingSteps.total;
       return undefined;
     }
     return this.#pauseUnderLoad(connection, before);
@@ -93,9 +93,9 @@ export class RoutingQueue {
     const nowMs = this.#context.nowMs();
     if (nowMs !== this.#iterationMs) {
       this.#iterationMs = nowMs;
-      this.#stepsBefore = RegexBudget.threadSteps;
+      this.#stepsBefore = matchingSteps.total;
     }
-    return RegexBudget.threadSteps - this.#stepsBefore < STEPS_PER_ITERATION_MAX;
+    return matchingSteps.total - this.#stepsBefore < STEPS_PER_ITERATION_MAX;
   }
 
   #enqueue(caller: unknown, request: QueuedRouting): () => void {

@@ -132,6 +132,10 @@ class InboundHandler implements RequestHandler {
     this.#fields = fieldsOf(inbound, caller);
   }
 
+  get mayQueue(): boolean {
+    return this.#filters?.isExpensive === true;
+  }
+
   get namespace(): string {
     return this.#inbound.workload.namespace;
   }

@@ -117,7 +117,7 @@ export function isTunnelAllowed(
 const NO_IDENTITY = new Uint8Array(0);
 
 class OutboundHandler implements RequestHandler {
-  readonly hasRoutes = true;
+  readonly mayQueue = true;
   readonly #proxy: ProxyContext;
   readonly #original: OriginalDestination;
   #client: ClientView;
@@ -153,6 +153,10 @@ class OutboundHandler implements RequestHandler {
 
   #newRouting(): Routing {
     return new Routing(this.#proxy, this.#client, this.#destination, this.#original, this.#isHttp2);
+  }
+
+  get namespace(): string {
+    return this.#client.party.namespace;
   }
 
   get forHttp2(): RequestHandler {

@@ -103,7 +103,7 @@ export const FAILURES = {
     flag: "UO",
     details: "routing_overloaded",
     side: "policy",
-    body: "too many requests are waiting for the regular expressions of their routes",
+    body: "too many requests are waiting for their routes and policies to be matched",
   },
   too_many_connections: {
     status: 503,
