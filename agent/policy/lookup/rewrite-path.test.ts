@@ -1,6 +1,7 @@
 // Tests regex path rewrites.
 import { expect, spyOn, test } from "bun:test";
 import { Matcher, RE2JS } from "re2js";
+import { matchingSteps } from "../match/matching-steps.ts";
 import { rewritePath } from "./rewrite-path.ts";
 
 test("capture groups are substituted into the rewrite (Envoy's examples)", () => {
@@ -47,4 +48,10 @@ test("the copies of a route for several hosts share one compiled regex", () => {
   const compiles = compile.mock.calls.length;
   compile.mockRestore();
   expect([new Set(paths), compiles]).toEqual([new Set(["/b"]), 1]);
+});
+
+test("a search counts each instruction at each byte against the loop iteration", () => {
+  const before = matchingSteps.total;
+  expect(rewritePath({ match: "a{100}", rewrite: "" }, "/".repeat(1_000))).toHaveLength(1_000);
+  expect(matchingSteps.total - before).toBeGreaterThan(100 * 1_000);
 });

@@ -4,6 +4,7 @@
 import { type Matcher, RE2JS } from "re2js";
 import { regexReason } from "../../api/schema/regex.ts";
 import { toByteString } from "../../base/bytes.ts";
+import { matchingSteps } from "../match/matching-steps.ts";
 import { RegexCache } from "../match/regex-cache.ts";
 import { RegexBudget } from "../match/regex-program.ts";
 import type { Rewrite } from "../routing.ts";
@@ -36,6 +37,8 @@ export function rewritePath(rule: UriRegex, path: string): string | undefined {
   let at = 0;
   // A search cannot be interrupted, so each is charged for its worst case in advance.
   while (budget.spend(stepsPerByte * (path.length - at) + rule.rewrite.length)) {
+    // The discount is for typical searches. The bound of a loop iteration must hold for the worst.
+    matchingSteps.total += (SEARCH_DISCOUNT - 1) * stepsPerByte * (path.length - at);
     if (!matcher.find()) return text + path.slice(at);
     const replacement = substituted(rule.rewrite, (n) => groupOf(matcher, n));
     text += path.slice(at, matcher.start()) + replacement;
