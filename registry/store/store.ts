@@ -12,7 +12,7 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { AUDIT_PREFIX } from "./routine-records.ts";
+import { AUDIT_INFIX, AUDIT_PREFIX } from "./audit-classes.ts";
 
 /**
  * `epoch` rises when the whole state is replaced, and `version` with every change that agents can
@@ -84,6 +84,11 @@ export interface HostRecord extends HostSettings {
    * it.
    */
   readonly memberSinceMs: number;
+  /**
+   * Certificates that were issued earlier are rejected too. Each return with an invalid certificate
+   * sets it (ADR 55). Unlike a new `memberSinceMs`, it ends no membership.
+   */
+  readonly minIssuedAtMs?: number;
   /** Absent: it joined with a single-host token. */
   readonly group?: HostGroup;
   /** Its latest step of `meshctl adopt --apply`. */
@@ -215,7 +220,8 @@ export interface AuditSpan {
   /** Version ranges in which no record has been lost, oldest first. */
   readonly ranges: readonly (readonly [from: number, to: number])[];
   /**
-   * Before this version, the store retains only operators' records. Absent: it has dropped none.
+   * Before this version, the store retains only the copies of each class (audit-classes.ts).
+   * Absent: it has dropped none.
    */
   readonly wholeFrom?: number | undefined;
   /** The store has no later records. */
@@ -313,6 +319,8 @@ export type ExchangeTopic = "rollouts" | "servers";
 /** Writes, and reads of data that is not in memory, reject with StoreUnavailable. */
 export interface Store {
   position(): Promise<Position>;
+  /** Like position(), but first updates this server's replica. Rejects after a rollback. */
+  confirmedPosition(): Promise<Position>;
   state(): Promise<MeshState>;
   /**
    * Records evidence that the store once held this position. While the store is older, it rejects
@@ -473,6 +481,9 @@ function hostOfSingleUse(
     joinedAtMs: use.atMs,
     ...settingsOf(token, before),
     memberSinceMs: before?.memberSinceMs ?? memberSince(use.atMs),
+    ...(before?.minIssuedAtMs === undefined
+      ? {}
+      : { minIssuedAtMs: Math.min(before.minIssuedAtMs, use.atMs) }),
   });
 }
 
@@ -523,4 +534,4 @@ function settingsOf(token: HostSettings, before: HostSettings | undefined): Host
 export const joinLine = ({ name, group }: HostRecord): string =>
   group === undefined
     ? `${AUDIT_PREFIX.joinHost}${name}`
-    : `${AUDIT_PREFIX.joinHost}${name} to group ${group.name} with token ${group.tokenId}`;
+    : `${AUDIT_PREFIX.joinHost}${name}${AUDIT_INFIX.group}${group.name} with token ${group.tokenId}`;
