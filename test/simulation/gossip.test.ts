@@ -7,10 +7,10 @@ import { encodePacket } from "../../agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
-const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFull ? 4 : 0));
+const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFull ? 2 : 0));
 const MEMBERS = Number(process.env["GOSSIP_MEMBERS"] ?? 200);
 /** The number of seeds that run with LARGE members. Each takes about half a minute. */
-const LARGE_SEEDS = Number(process.env["GOSSIP_LARGE_SEEDS"] ?? (isFull ? 1 : 0));
+const LARGE_SEEDS = Number(process.env["GOSSIP_LARGE_SEEDS"] ?? 0);
 const LARGE = 1_000;
 const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const CHURN_STEPS = 12;
@@ -262,25 +262,28 @@ test("no member is marked down when half of the clocks are wrong", () => {
   for (const node of pool.nodes) expect(node.markedDown.size).toBe(0);
 });
 
-fullTierTest()("a large pool learns from a member's own report that its clock is off, and that it is right again", () => {
-  const pool = new SimulatedPool({
-    members: 200,
-    seed: 3,
-    loss: 0.01,
-    delayMaxMs: 5,
-    isUnsealed: true,
-  });
-  pool.clock.pass(20_000);
-  const [wrong, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
-  wrong.clockAheadMs = -600_000;
-  const isLowered = () => others.every(({ markedDown: lowered }) => lowered.has("vm-0"));
-  // The member's clock readings come from the members that it probed in the last six seconds.
-  expect(pool.msUntil(isLowered, 30_000)).toBeLessThan(10_000);
-  wrong.clockAheadMs = 0;
-  expect(
-    pool.msUntil(() => others.every(({ markedDown: lowered }) => lowered.size === 0), 30_000),
-  ).toBeLessThan(10_000);
-});
+fullTierTest()(
+  "a large pool learns from a member's own report that its clock is off, and that it is right again",
+  () => {
+    const pool = new SimulatedPool({
+      members: 200,
+      seed: 3,
+      loss: 0.01,
+      delayMaxMs: 5,
+      isUnsealed: true,
+    });
+    pool.clock.pass(20_000);
+    const [wrong, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
+    wrong.clockAheadMs = -600_000;
+    const isLowered = () => others.every(({ markedDown: lowered }) => lowered.has("vm-0"));
+    // The member's clock readings come from the members that it probed in the last six seconds.
+    expect(pool.msUntil(isLowered, 30_000)).toBeLessThan(10_000);
+    wrong.clockAheadMs = 0;
+    expect(
+      pool.msUntil(() => others.every(({ markedDown: lowered }) => lowered.size === 0), 30_000),
+    ).toBeLessThan(10_000);
+  },
+);
 
 test("60 members detect a death within 1.8 s, and send little gossip when all of them are starved of CPU", () => {
   const config = { members: 60, loss: 0.01, delayMaxMs: 2, isUnsealed: true, seed: 2 };

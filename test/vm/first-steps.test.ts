@@ -1,14 +1,14 @@
 // Runs every command of the README's section "On hosts of your own" on booted machines, as a
 // newcomer would. Then tests the config server as a systemd service.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { copyFileSync, mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { copyFileSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { runOrThrow } from "../../cli/demo/lab/shell.ts";
 import { README_WALK } from "../docs/readme.ts";
 import { type HostName, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { slowNetwork } from "./support/mesh.ts";
+import { testPackages } from "./support/test-packages.ts";
 
 setDefaultTimeout(900_000); // the first hook may build the base image
 const isHere = canBoot("first steps", ["dpkg-deb", "rpmbuild"]);
@@ -27,16 +27,13 @@ const server = (): Machine => machines.get("c") as Machine;
 beforeAll(async () => {
   if (!isHere) return;
   packages = mkdtempSync(join(tmpdir(), "im-first-steps-"));
-  await runOrThrow(
-    [process.execPath, "build.ts", "--packages", "--target", "linux-x64", "--outfile", packages],
-    { timeoutMs: 600_000 },
-  );
-  const deb = readdirSync(packages).find((name) => name.endsWith(".deb")) ?? "";
+  const deb = "ironmesh_1.0_amd64.deb";
+  const built = testPackages(packages, "1.0", "dist/meshctl");
   hosts = await Hosts.up();
   for (const name of Object.values(MACHINES)) {
     const machine = await Machine.boot(name, hosts.namespaceOf(name));
     machines.set(name, machine);
-    copyFileSync(join(packages, deb), machine.path(`root/${deb}`));
+    copyFileSync(join(built, deb), machine.path(`root/${deb}`));
   }
 });
 afterAll(async () => {

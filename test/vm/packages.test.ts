@@ -48,7 +48,7 @@ const build = (to: string, setup = ""): Promise<string> =>
  * tree.
  */
 async function repack(version: string, change = "true"): Promise<string> {
-  const script = `cd "$1"; dpkg-deb -R ${deb} tree; sed -i 's/^Version:.*/Version: ${version}/' tree/DEBIAN/control; cd tree; ${change}; cd ..; dpkg-deb --root-owner-group -Zgzip -z1 -b tree ${version}.deb; rm -r tree`;
+  const script = `cd "$1"; dpkg-deb -R ${deb} tree; sed -i 's/^Version:.*/Version: ${version}/' tree/DEBIAN/control; cd tree; ${change}; cd ..; dpkg-deb --root-owner-group -Znone -b tree ${version}.deb; rm -r tree`;
   await runOrThrow(["sh", "-ec", script, "sh", directory], { timeoutMs: 120_000 });
   return `${version}.deb`;
 }

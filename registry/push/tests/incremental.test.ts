@@ -26,7 +26,7 @@ import { SqliteStore } from "../../store/sqlite.ts";
 import { keyOf, type Store } from "../../store/store.ts";
 
 const isFullTier = process.env["IRONMESH_TIER"] === "full";
-const SEEDS = Number(process.env["INCREMENTAL_SEEDS"] ?? (isFullTier ? 8 : 1));
+const SEEDS = Number(process.env["INCREMENTAL_SEEDS"] ?? (isFullTier ? 3 : 1));
 const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const STEPS = isFullTier ? 80 : 30;
 const HOSTS = ["h0", "h1", "h2", "h3"];

@@ -16,7 +16,7 @@ export interface Calls {
  * holds extra curl options.
  */
 const callsWith = (url: string, more: string): string =>
-  `: > /tmp/calls; while [ ! -e /tmp/stop ]; do curl -sS -m 15 ${more} -o /dev/null -w '%{http_code} %{time_total}\\n' ${url} >> /tmp/calls 2>> /tmp/calls || true; done`;
+  `: > /tmp/calls; while [ ! -e /tmp/stop ]; do curl -sS -m 15 ${more} -o /dev/null -w '%{http_code} %{time_total}\\n' ${url} >> /tmp/calls 2>> /tmp/calls || true; sleep 0.02; done`;
 export async function callsOf(
   machine: Machine,
   url: string,
