@@ -72,6 +72,16 @@ export function setLiveness(loop: Loop, fd: number): void {
   setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, 2);
 }
 
+/**
+ * Replaces setLiveness() on a connection that no client can retry, and of which a host has
+ * thousands. Probes every second would overflow the kernel's receive queue, and two lost probes
+ * would end a healthy connection. This survives 20 s of loss, and detects a dead peer within 40 s.
+ */
+export function setTolerantLiveness(loop: Loop, fd: number): void {
+  // Connections that were opened together probe at different times.
+  setProbes(loop, fd, { idleSeconds: 10 + (fd % 10), intervalSeconds: 2, probes: 10 });
+}
+
 /** close() will send RST. */
 export function setResetOnClose(loop: Loop, fd: number): void {
   loop.arena.words[VALUE_AT >> 2] = 1;

@@ -1,7 +1,11 @@
 // Adapts the runtime's TLS socket to the Stream interface of agent/base/net/net.ts: backpressure,
 // half-close and chunk sizes. Received bytes are copied into the arena, where the data path edits
 // them.
+//
+// The runtime's loop calls the streams, thousands of them in one iteration. Each call therefore
+// reports progress to our loop, or the thread would count as stalled (ADR 102).
 import type { X509Certificate } from "node:crypto";
+import { MESH_ALPN_OPAQUE, MESH_ALPN_RESUME } from "../../api/session/mesh-wire.ts";
 import type {
   CloseReason,
   MeshPeer,
@@ -14,7 +18,7 @@ import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { TlsFacts } from "../../base/net/tls-settings.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
 import { unackedBytes } from "../loop/shared-socket.ts";
-import { localEnd, localEndText, setLiveness } from "../loop/socket.ts";
+import { localEnd, localEndText, setLiveness, setTolerantLiveness } from "../loop/socket.ts";
 import { releaseChunk } from "../sys/memory.ts";
 import { certificateFacts } from "./client-certificate.ts";
 import { leaveToKernel, PeerWatch, type Watched } from "./dead-peer.ts";
@@ -182,6 +186,9 @@ export class TlsStream implements Stream, Watched {
   }
   setOpen(): void {
     this.#isOpen = true;
+    const alpn = this.mesh?.alpn;
+    if (this.#socket !== undefined && (alpn === MESH_ALPN_OPAQUE || alpn === MESH_ALPN_RESUME))
+      setTolerantLiveness(this.#loop, this.#socket.fd);
   }
   /** `run` is called once: the handshake is done, or the connection is gone. */
   whenHandshakeOver(run: () => void): void {
@@ -201,6 +208,7 @@ export class TlsStream implements Stream, Watched {
     return !this.#isClosed;
   }
   handshakeDone(): void {
+    this.#loop.onProgress();
     this.#handshakeLimit?.cancel();
     this.#handshakeLimit = undefined;
     const callback = this.#whenHandshakeOver;
@@ -214,6 +222,7 @@ export class TlsStream implements Stream, Watched {
   }
 
   received(chunk: Uint8Array): void {
+    this.#loop.onProgress();
     if (this.#isClosed || !this.#isOpen) releaseChunk(chunk, this.#loop);
     else if (this.#isPaused || this.#buffered.length > 0) this.#buffered.push(chunk);
     else this.#deliver(chunk);
@@ -238,9 +247,11 @@ export class TlsStream implements Stream, Watched {
     releaseChunk(chunk, this.#loop);
   }
   writable(): void {
+    this.#loop.onProgress();
     if (this.isOpen) this.handler.onWritable(this);
   }
   ended(): void {
+    this.#loop.onProgress();
     this.#hasPeerEnded = true;
     this.#deliverEnd();
   }
@@ -258,6 +269,7 @@ export class TlsStream implements Stream, Watched {
     else this.closed(undefined);
   }
   closed(error: { code?: string } | undefined): void {
+    this.#loop.onProgress();
     if (this.#isClosed) return;
     this.handshakeDone();
     this.#watch?.stop();
