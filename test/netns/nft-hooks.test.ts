@@ -61,16 +61,17 @@ if (can)
       for (const table of [REDIRECT, COPY]) expect(found).toContain(`table ${table} is dormant`);
     });
 
+    const HOOK = "type nat hook output priority -99; policy accept;";
     const CHANGES = {
-      type: ["type nat hook output", "type filter hook output"],
-      hook: ["type nat hook output", "type nat hook input"],
-      priority: [/(type nat hook output priority) [^;]+/, "$1 7"],
-      policy: [/(type nat hook output .*) accept/, "$1 drop"],
-      "lack of a hook": [/type nat hook output .*/, ""],
-    } as const;
-    for (const [what, [from, to]] of Object.entries(CHANGES))
+      type: HOOK.replace("nat", "filter"),
+      hook: HOOK.replace("output", "input"),
+      priority: HOOK.replace("-99", "7"),
+      policy: HOOK.replace("accept", "drop"),
+      "lack of a hook": "",
+    };
+    for (const [what, hook] of Object.entries(CHANGES))
       test(`a change of a base chain's ${what} is reported and repaired`, async () => {
-        const changed = (await nft("list", "table", ...COPY.split(" "))).replace(from, to);
+        const changed = (await nft("-y", "list", "table", ...COPY.split(" "))).replace(HOOK, hook);
         const loaded = await lab.runner.run(["nft", "-f", "-"], `delete table ${COPY}\n${changed}`);
         expect(loaded.stderr).toBe("");
         expect(await status()).toMatch(

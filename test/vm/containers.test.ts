@@ -192,7 +192,7 @@ test.skipIf(!isHere)("a published UDP port replies as before once it is declared
   await b.sh(
     `docker run -d --name names -p ${PUBLISHED}:53/udp ${MOUNTS} host python3 /srv/names.py`,
   );
-  const script = `exec 3<>/dev/udp/${ADDRESS.b}/${PUBLISHED}; echo hello >&3; timeout 2 head -n 1 <&3`;
+  const script = `exec 3<>/dev/udp/${ADDRESS.b}/${PUBLISHED}; echo hello >&3; timeout 4 head -n 1 <&3`;
   const request = (): Promise<readonly string[]> =>
     Promise.all([b, c].map(async (machine) => (await machine.exec("bash", "-c", script)).stdout));
   await eventually("both containers get responses", async () =>

@@ -5,7 +5,7 @@ import { copyFileSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { README_WALK } from "../docs/readme.ts";
-import { type HostName, Hosts } from "../support/hosts/hosts.ts";
+import { eventually, type HostName, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { slowNetwork } from "./support/mesh.ts";
 import { testPackages } from "./support/test-packages.ts";
@@ -82,7 +82,14 @@ test.skipIf(!isHere)(
   "the server's service still starts after root has run the server by hand",
   async () => {
     const state = "/var/lib/ironmesh/server";
-    await server().sh("systemctl stop ironmesh-server; timeout 3 meshctl server || true");
+    await server().sh(
+      "systemctl stop ironmesh-server; systemd-run -q --unit=by-hand meshctl server",
+    );
+    await eventually(
+      "root's server is up",
+      async () => (await server().exec("meshctl", "status")).code === 0,
+    );
+    await server().sh("systemctl stop by-hand");
     expect(await server().sh(`find ${state} -user root`)).not.toBe("");
     await server().sh("systemctl start ironmesh-server; meshctl status");
     expect(await server().sh(`find ${state} -user root`)).toBe("");

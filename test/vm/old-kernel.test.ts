@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { run, runOrThrow } from "../../cli/demo/lab/shell.ts";
 import { cached } from "./support/cached.ts";
 import { canBoot } from "./support/machine.ts";
+import { NO_DISK_TIMEOUT } from "./support/qemu.ts";
 
 const TIMEOUT_MS = 1_500_000;
 setDefaultTimeout(TIMEOUT_MS);
@@ -55,7 +56,7 @@ async function boot(): Promise<Record<string, string>> {
     mke2fs -q -t ext4 -d ${at("root")} ${at("disk")} 800M
     qemu-system-x86_64 -icount shift=0,sleep=off -rtc clock=vm -cpu Nehalem -m 1500 -nographic -no-reboot -nic none -kernel ${root}/vmlinuz \\
       -drive file=${at("disk")},format=raw,if=none,id=disk,cache=unsafe -device nvme,drive=disk,serial=1 \\
-      -append 'root=/dev/nvme0n1 rootwait rw init=/init.sh console=ttyS0 quiet panic=-1 mitigations=off' </dev/null >${at("console")}`;
+      -append 'root=/dev/nvme0n1 rootwait rw init=/init.sh console=ttyS0 quiet panic=-1 mitigations=off ${NO_DISK_TIMEOUT}' </dev/null >${at("console")}`;
   await runOrThrow(["sh", "-ec", script], how);
   const text = readFileSync(at("console"), "utf8").replaceAll("\r", "");
   console.log(text);

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { runOrThrow } from "../../cli/demo/lab/shell.ts";
 import { cached } from "./support/cached.ts";
 import { canBoot } from "./support/machine.ts";
+import { NO_DISK_TIMEOUT } from "./support/qemu.ts";
 import { testPackages } from "./support/test-packages.ts";
 
 const TIMEOUT_MS = 3_000_000;
@@ -112,7 +113,7 @@ async function boot(): Promise<Record<string, string>> {
     qemu-system-x86_64 -icount shift=0,sleep=off -rtc clock=vm -cpu Nehalem -m 2000 -display none -no-reboot -nic none \\
       -serial file:console -serial file:steps -kernel root/vmlinuz \\
       -drive file=disk,format=raw,if=none,id=disk,cache=unsafe -device nvme,drive=disk,serial=1 \\
-      -append 'root=/dev/nvme0n1 rootwait rw security=selinux audit=1 systemd.unit=test.service console=ttyS0 quiet panic=-1 mitigations=off'`);
+      -append 'root=/dev/nvme0n1 rootwait rw security=selinux audit=1 systemd.unit=test.service console=ttyS0 quiet panic=-1 mitigations=off ${NO_DISK_TIMEOUT}'`);
   const text = readFileSync(join(directory, "steps"), "utf8").replaceAll("\r", "");
   if (!text.includes("== end"))
     console.error(readFileSync(join(directory, "console"), "utf8"), text);

@@ -68,8 +68,8 @@ const CALLERS: readonly (readonly [name: string, host: HostName, to: readonly st
 ];
 const WAYS: { readonly [way in keyof typeof PORTS]: (to: string) => string } = {
   http: (to) => `curl -s -m 5 http://${to.includes(":") ? `[${to}]` : to}:${PORTS.http}/`,
-  tcp: (to) => `exec 3<>/dev/tcp/${to}/${PORTS.tcp}; timeout 2 cat <&3`,
-  udp: (to) => `exec 3<>/dev/udp/${to}/${PORTS.udp}; echo >&3; timeout 1 head -n 1 <&3`,
+  tcp: (to) => `exec 3<>/dev/tcp/${to}/${PORTS.tcp}; timeout 5 cat <&3`,
+  udp: (to) => `exec 3<>/dev/udp/${to}/${PORTS.udp}; echo >&3; timeout 4 head -n 1 <&3`,
 };
 
 async function probe(hosts: Hosts): Promise<Map<string, string>> {
@@ -99,7 +99,7 @@ async function probe(hosts: Hosts): Promise<Map<string, string>> {
 }
 
 const readScript = (to: string, port: number): string =>
-  `exec 3<>/dev/tcp/${to}/${port}; timeout 2 cat <&3`;
+  `exec 3<>/dev/tcp/${to}/${port}; timeout 5 cat <&3`;
 
 async function probeContainers(hosts: Hosts, results: Map<string, string>): Promise<void> {
   const ofRoot = await container.exec("bash", "-c", readScript(ADDRESS.b, OF_ROOT));

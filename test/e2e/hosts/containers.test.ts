@@ -220,7 +220,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
       const server = await addContainer(mesh.hosts, "b", 1);
       await server.publishDatagrams(PUBLISHED_DATAGRAMS);
       const request = async (): Promise<readonly string[]> => {
-        const script = `exec 3<>/dev/udp/${ADDRESS.b}/${PUBLISHED_DATAGRAMS}; echo hello >&3; timeout 1 head -c 9 <&3`;
+        const script = `exec 3<>/dev/udp/${ADDRESS.b}/${PUBLISHED_DATAGRAMS}; echo hello >&3; timeout 4 head -c 9 <&3`;
         const pending = (["a", "b", "c"] as const).map((host) =>
           mesh.hosts.run(host, ["bash", "-c", script], { uid: UID.outside }),
         );
