@@ -254,7 +254,8 @@ function serve(directory: string, port: number, ahead: Offsets): Promise<Registr
       advertise: ["127.0.0.1"],
       trustDomain: TRUST_DOMAIN,
     },
-    { clock, timers: systemTimers(), log: SILENT_LOG },
+    // A new address would renew the server's certificate, with a date in the clients' future.
+    { clock, timers: systemTimers(), log: SILENT_LOG, hostAddresses: () => ["127.0.0.1"] },
   );
 }
 
