@@ -8,6 +8,8 @@ import { clean } from "../output/output.ts";
 import type { ServerClient } from "./server-client.ts";
 
 const POLL_MS = 50;
+/** Agents replace their sessions routinely, so a host counts as disconnected only after this time. */
+const RECONNECT_GRACE_MS = 2_000;
 
 export interface Arrival {
   readonly agents: number;
@@ -25,6 +27,7 @@ export async function waitForAgents(
   terminal: Pick<Terminal, "nowMs" | "sleep">,
 ): Promise<Arrival> {
   const startedMs = terminal.nowMs();
+  const lastConnectedMs = new Map<string, number>();
   for (;;) {
     const { hosts, missing = [] } = await client.status();
     const tookMs = terminal.nowMs() - startedMs;
@@ -37,7 +40,10 @@ export async function waitForAgents(
     );
     const disconnected = hosts.filter((host) => !host.isConnected).map((host) => host.name);
     const unknown = missing.length === 0 ? [] : disconnected;
-    if (late.length + unknown.length === 0) {
+    for (const { name } of connected) lastConnectedMs.set(name, tookMs);
+    const mayReconnect = (name: string): boolean =>
+      tookMs < Math.min(timeoutMs, (lastConnectedMs.get(name) ?? 0) + RECONNECT_GRACE_MS);
+    if (late.length + unknown.length === 0 && !disconnected.some(mayReconnect)) {
       const unstored = connected.filter(isUnstored);
       if (unstored.length > 0) throw notStored(unstored, version);
       return { agents: connected.length, tookMs, disconnected, missing };

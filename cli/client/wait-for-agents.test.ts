@@ -1,0 +1,31 @@
+// Tests how `apply --wait` treats hosts without a session.
+import { expect, test } from "bun:test";
+import type { HostStatus, MeshStatus } from "../../agent/api/operator/operator-api.ts";
+import { waitForAgents } from "./wait-for-agents.ts";
+
+/** Waits for version 2 of one host, whose status is a function of the virtual time. */
+function waitFor(statusAt: (nowMs: number) => Partial<HostStatus>, timeoutMs = 30_000) {
+  let nowMs = 0;
+  const status = async () =>
+    ({ hosts: [{ name: "a", ...statusAt(nowMs) }] }) as unknown as MeshStatus;
+  const sleep = async (ms: number): Promise<void> => {
+    nowMs += ms;
+  };
+  return waitForAgents({ status }, 2, timeoutMs, { nowMs: () => nowMs, sleep });
+}
+
+test.each([0, 5_000])("waits for an agent that replaces its session after %d ms", async (atMs) => {
+  const arrival = await waitFor((nowMs) => ({
+    isConnected: nowMs < atMs || nowMs >= atMs + 500,
+    ackedVersion: nowMs >= atMs + 700 ? 2 : 1,
+  }));
+  expect(arrival).toMatchObject({ agents: 1, disconnected: [], tookMs: atMs + 700 });
+});
+
+test.each([
+  [30_000, 2_000],
+  [1_000, 1_000],
+])("with a timeout of %d ms, names a disconnected host after %d ms", async (timeoutMs, tookMs) => {
+  const arrival = await waitFor(() => ({ isConnected: false }), timeoutMs);
+  expect(arrival).toMatchObject({ agents: 0, disconnected: ["a"], tookMs });
+});
