@@ -15,9 +15,9 @@ export class Backoff {
   }
 
   /** The next wait: uniform between half and all of min(maxMs, baseMs * 2^attempt). */
-  nextMs(): number {
-    const ceiling = Math.min(this.#maxMs, this.#baseMs * 2 ** this.#attempt);
-    if (ceiling < this.#maxMs) this.#attempt++;
+  nextMs(maxMs = this.#maxMs): number {
+    const ceiling = Math.min(maxMs, this.#baseMs * 2 ** this.#attempt);
+    if (ceiling < maxMs) this.#attempt++;
     return ceiling / 2 + (this.#random.unit() * ceiling) / 2;
   }
 

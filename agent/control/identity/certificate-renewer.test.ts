@@ -8,7 +8,12 @@ import { err, ok, type Result } from "../../base/result.ts";
 import { TrustBundle } from "../../pki/trust-bundle.ts";
 import { createRoot } from "../../pki/x509.ts";
 import type { RequestFailure } from "../client/server-client.ts";
-import { CertificateRenewer, POLL_INTERVAL_MS, RETRY_MAX_MS } from "./certificate-renewer.ts";
+import {
+  CertificateRenewer,
+  POLL_INTERVAL_MS,
+  RETRY_MAX_MS,
+  URGENT_RETRY_MAX_MS,
+} from "./certificate-renewer.ts";
 import type { StoredIdentity } from "./identity-files.ts";
 
 const HOUR = 3_600_000;
@@ -188,6 +193,17 @@ test("while the server is unreachable, renewals back off and the old certificate
   expect(world.renewer.own?.keyPem).toBe("key 0");
   world.response = "issue";
   await world.pass(2 * RETRY_MAX_MS);
+  expect(world.renewer.own?.keyPem).not.toBe("key 0");
+});
+
+test("an expired certificate is renewed within 10 s of the server's return, however long it was away", async () => {
+  world.response = "unreachable";
+  await world.pass(LIFETIME, 60_000);
+  const before = world.requests.length;
+  await world.pass(10 * URGENT_RETRY_MAX_MS);
+  expect(world.requests.length - before).toBeWithin(9, 22);
+  world.response = "issue";
+  await world.pass(URGENT_RETRY_MAX_MS + 1_000);
   expect(world.renewer.own?.keyPem).not.toBe("key 0");
 });
 

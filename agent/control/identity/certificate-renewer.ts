@@ -61,6 +61,8 @@ export interface IdentityDeps {
 export const CSRS_PER_REQUEST_MAX = 64;
 export const RETRY_BASE_MS = 1_000;
 export const RETRY_MAX_MS = 60_000;
+/** The longest backoff once a certificate is about to expire, because traffic then depends on it. */
+export const URGENT_RETRY_MAX_MS = 10_000;
 /** The longest time until the renewer notices that the clock was set. */
 export const POLL_INTERVAL_MS = 5_000;
 /** A change of the wall clock by more than this ends the backoff. */
@@ -371,8 +373,10 @@ export class CertificateRenewer {
       const wanted = this.#wanted.get(identity);
       if (wanted === undefined) continue;
       wanted.notBeforeMs = nowMs + waitMinMs;
-      wanted.retryAtMs = nowMs + Math.max(waitMinMs, wanted.backoff.nextMs());
       const leftMs = (wanted.inUse?.notAfterMs ?? wallMs) - wallMs;
+      const isUrgent = wanted.current !== undefined && leftMs < RETRY_MAX_MS;
+      const backoffMs = wanted.backoff.nextMs(isUrgent ? URGENT_RETRY_MAX_MS : RETRY_MAX_MS);
+      wanted.retryAtMs = nowMs + Math.max(waitMinMs, backoffMs);
       const level = wanted.current !== undefined && leftMs < ALARM_MS ? "error" : "warn";
       const serving =
         wanted.current === undefined
