@@ -1,9 +1,9 @@
 // Tests gossip against a hostile member. It has the keys, so it can forge messages from any member
 // and read the messages sent to it.
 import { expect, test } from "bun:test";
-import { fullTierTest } from "../support/base/full-tier.ts";
 import type { Claim } from "../../agent/membership/claim.ts";
 import { decodePacket, encodePacket, type Message } from "../../agent/membership/codec.ts";
+import { fullTierTest } from "../support/base/full-tier.ts";
 import { type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 type Nodes = [SimulatedNode, SimulatedNode, SimulatedNode, ...SimulatedNode[]];
@@ -45,22 +45,25 @@ test("a helper of an indirect probe cannot forge the target's ack", () => {
   expect(forged).toBeGreaterThan(0);
 });
 
-fullTierTest()("a quarter of the pool with false clocks cannot make a member doubt its own, even by attracting more probes", () => {
-  const config = { members: 80, seed: 2, loss: 0, delayMaxMs: 2, isUnsealed: true };
-  const pool = new SimulatedPool(config);
-  const liars = pool.nodes.slice(0, 18);
-  for (const liar of liars) liar.clockAheadMs = 3_600_000;
-  pool.clock.pass(10_000);
-  const subject = pool.nodes[40] as SimulatedNode;
-  for (let round = 1; round < 24; round++) {
-    const claims = liars.map(
-      ({ name }): Claim => ({ name, status: "suspect", incarnation: 1_000 * round, by: "vm-1" }),
-    );
-    forge(pool, subject, { is: "gossip", from: "vm-1" }, claims);
-    pool.clock.pass(250);
-    expect(subject.knownAheadMs).toBeUndefined();
-  }
-});
+fullTierTest()(
+  "a quarter of the pool with false clocks cannot make a member doubt its own, even by attracting more probes",
+  () => {
+    const config = { members: 80, seed: 2, loss: 0, delayMaxMs: 2, isUnsealed: true };
+    const pool = new SimulatedPool(config);
+    const liars = pool.nodes.slice(0, 18);
+    for (const liar of liars) liar.clockAheadMs = 3_600_000;
+    pool.clock.pass(10_000);
+    const subject = pool.nodes[40] as SimulatedNode;
+    for (let round = 1; round < 24; round++) {
+      const claims = liars.map(
+        ({ name }): Claim => ({ name, status: "suspect", incarnation: 1_000 * round, by: "vm-1" }),
+      );
+      forge(pool, subject, { is: "gossip", from: "vm-1" }, claims);
+      pool.clock.pass(250);
+      expect(subject.knownAheadMs).toBeUndefined();
+    }
+  },
+);
 
 test("a firewalled host is not marked down because one member claims that it is dead", () => {
   const pool = new SimulatedPool({ members: 6, seed: 3, loss: 0, delayMaxMs: 2 });
