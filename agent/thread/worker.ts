@@ -6,6 +6,7 @@ import {
   MESH_ALPN_DATAGRAMS,
   MESH_ALPN_HBONE,
   MESH_ALPN_OPAQUE,
+  MESH_ALPN_RESUME,
   MESH_ALPN_STREAMS,
   MESH_ALPNS,
 } from "../api/session/mesh-wire.ts";
@@ -73,6 +74,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     ? MESH_ALPNS
     : MESH_ALPNS.filter((one) => one !== MESH_ALPN_DATAGRAMS);
   const meshTls = new MeshTls(loop, alpns, config.resumesSessions ? undefined : 0);
+  meshTls.opaqueAlpns = [MESH_ALPN_OPAQUE, MESH_ALPN_RESUME];
   const metrics = new SeriesTable(SERIES_TABLE_DEFAULTS, (series) =>
     send({ type: "series", series }),
   );

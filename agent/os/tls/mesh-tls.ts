@@ -15,7 +15,7 @@ import {
   type StreamHandler,
 } from "../../base/net/net.ts";
 import type { Loop } from "../loop/loop.ts";
-import { connectTcp } from "../loop/socket.ts";
+import { connectTcp, setTolerantLiveness } from "../loop/socket.ts";
 import { OwnSources } from "../tcp/source-address.ts";
 import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
@@ -85,6 +85,8 @@ const HANDSHAKES_MAX = 1_024;
 const TLS_1_3 = 0x0304;
 
 export class MeshTls {
+  /** The ALPNs of opaque TCP. Their connections get setTolerantLiveness(). */
+  opaqueAlpns: readonly string[] = [];
   readonly #loop: Loop;
   readonly #runtime: TlsRuntime;
   readonly #view: Buffer;
@@ -248,8 +250,7 @@ export class MeshTls {
       return;
     }
     acceptor.onVerified(socket.isSessionReused());
-    stream.mesh = peer;
-    stream.setOpen();
+    this.#open(socket, peer);
     acceptor.onAccept(stream);
   }
 
@@ -382,6 +383,12 @@ export class MeshTls {
     return `${this.#generation} ${as} ${address} ${port} ${serverName} ${peers.join(" ")}`;
   }
 
+  #open({ data: stream, fd }: RawSocket, peer: MeshPeer): void {
+    stream.mesh = peer;
+    stream.setOpen();
+    if (this.opaqueAlpns.includes(peer.alpn)) setTolerantLiveness(this.#loop, fd);
+  }
+
   /** Returns false if the peer was rejected. */
   #dialled(socket: RawSocket, error: Error | null, target: MeshTarget): boolean {
     const stream = socket.data;
@@ -390,8 +397,7 @@ export class MeshTls {
       stream.failDial(refusal);
       return false;
     }
-    stream.mesh = refusal;
-    stream.setOpen();
+    this.#open(socket, refusal);
     stream.handshakeDone();
     stream.handler.onOpen(stream);
     return true;

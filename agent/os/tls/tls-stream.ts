@@ -5,7 +5,6 @@
 // The runtime's loop calls the streams, thousands of them in one iteration. Each call therefore
 // reports progress to our loop, or the thread would count as stalled (ADR 102).
 import type { X509Certificate } from "node:crypto";
-import { MESH_ALPN_OPAQUE, MESH_ALPN_RESUME } from "../../api/session/mesh-wire.ts";
 import type {
   CloseReason,
   MeshPeer,
@@ -18,7 +17,7 @@ import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { TlsFacts } from "../../base/net/tls-settings.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
 import { unackedBytes } from "../loop/shared-socket.ts";
-import { localEnd, localEndText, setLiveness, setTolerantLiveness } from "../loop/socket.ts";
+import { localEnd, localEndText, setLiveness } from "../loop/socket.ts";
 import { releaseChunk } from "../sys/memory.ts";
 import { certificateFacts } from "./client-certificate.ts";
 import { leaveToKernel, PeerWatch, type Watched } from "./dead-peer.ts";
@@ -186,9 +185,6 @@ export class TlsStream implements Stream, Watched {
   }
   setOpen(): void {
     this.#isOpen = true;
-    const alpn = this.mesh?.alpn;
-    if (this.#socket !== undefined && (alpn === MESH_ALPN_OPAQUE || alpn === MESH_ALPN_RESUME))
-      setTolerantLiveness(this.#loop, this.#socket.fd);
   }
   /** `run` is called once: the handshake is done, or the connection is gone. */
   whenHandshakeOver(run: () => void): void {
