@@ -254,8 +254,7 @@ function serve(directory: string, port: number, ahead: Offsets): Promise<Registr
       advertise: ["127.0.0.1"],
       trustDomain: TRUST_DOMAIN,
     },
-    // A new address would renew the server's certificate, with a date in the clients' future.
-    { clock, timers: systemTimers(), log: SILENT_LOG, hostAddresses: () => ["127.0.0.1"] },
+    { clock, timers: systemTimers(), log: SILENT_LOG },
   );
 }
 
