@@ -54,10 +54,14 @@ export class ReportingMesh {
     this.operatorToken = readFileSync(registry.operatorTokenFile, "utf8").trim();
   }
 
-  static async start(): Promise<ReportingMesh> {
+  /**
+   * Clients use the real clock, and reject a certificate that is renewed while the server's clock is
+   * ahead. To pass() more than 12 hours, set a lifetime of two days, which allows up to one day.
+   */
+  static async start(certificateLifetimeMs?: number): Promise<ReportingMesh> {
     const directory = mkdtempSync(join(tmpdir(), "ironmesh-reporting-"));
     const ahead = { aheadMs: 0, jumpedMs: 0 };
-    const registry = await serve(directory, 0, ahead);
+    const registry = await serve(directory, 0, ahead, certificateLifetimeMs);
     return new ReportingMesh(directory, registry, ahead);
   }
 
@@ -241,7 +245,12 @@ export class ReportingMesh {
 const aheadMsOf = ({ aheadMs, stoppedAtMs }: Offsets): number =>
   stoppedAtMs === undefined ? aheadMs : aheadMs - Math.floor(performance.now() - stoppedAtMs);
 
-function serve(directory: string, port: number, ahead: Offsets): Promise<Registry> {
+function serve(
+  directory: string,
+  port: number,
+  ahead: Offsets,
+  lifetimeMs?: number,
+): Promise<Registry> {
   const real = systemClock();
   const clock = {
     nowMs: () => real.nowMs() + aheadMsOf(ahead),
@@ -253,6 +262,7 @@ function serve(directory: string, port: number, ahead: Offsets): Promise<Registr
       listen: { address: "127.0.0.1", port },
       advertise: ["127.0.0.1"],
       trustDomain: TRUST_DOMAIN,
+      ...(lifetimeMs === undefined ? {} : { certificateLifetimeMs: lifetimeMs }),
     },
     { clock, timers: systemTimers(), log: SILENT_LOG },
   );

@@ -66,7 +66,7 @@ export function company(): Promise<Showcase> {
 }
 
 async function start(calls: readonly Call[], minutes: number): Promise<Showcase> {
-  const mesh = await ReportingMesh.start();
+  const mesh = await ReportingMesh.start(48 * 60 * MINUTE_MS);
   const names = [...new Set(calls.flatMap(({ from, to }) => [from, to]))];
   await mesh.apply([...names.map(workloadOf), ...policiesOf(calls)]);
   const hosts = Map.groupBy(names, hostOf);
