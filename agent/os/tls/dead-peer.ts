@@ -13,7 +13,7 @@ import { SOL_TCP, TCP_INFO, TCP_USER_TIMEOUT } from "../sys/libc.ts";
 
 /**
  * Silence that ends a connection with unacknowledged data. Idle connections use keepalive
- * (setLiveness).
+ * (setLiveness and setTolerantLiveness).
  */
 const SILENCE_MS = 2_000;
 const POLL_EVERY_MS = 500;
