@@ -2,7 +2,7 @@
 // reaches the agent, and all other traffic passes untouched.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyRedirect } from "../../agent/redirect/backends/apply.ts";
-import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
+import { applyGuarded, removeGuarded } from "../../agent/redirect/guard/apply.ts";
 import { applyGuard } from "../../agent/redirect/guard/guard.ts";
 import { NO_OLDER } from "../../agent/redirect/guard/ruleset.ts";
 import {
@@ -14,6 +14,7 @@ import {
   HOST,
   Lab,
   PEER,
+  withoutNft,
 } from "./support/lab.ts";
 import { APP_PORT, BACKENDS, type Backend, planned, VIP4, VIP6 } from "./support/redirect-plan.ts";
 
@@ -21,12 +22,68 @@ const GATEWAY = "172.17.0.1";
 const ENDPOINT = 7_000;
 const UNDECLARED = 7_001;
 const ORDINARY = "192.0.2.53";
+const PUBLISHED = 7_002;
+const GUARDS = [
+  { name: "nft", backend: BACKENDS[2], hasNft: true, flush: "nft delete table inet ironmesh" },
+  { name: "iptables", backend: BACKENDS[0], hasNft: false, flush: "iptables-nft -t nat -F" },
+];
 const isFull = process.env["IRONMESH_TIER"] === "full";
 
 describe.skipIf(!canRun("containers"))("containers", () => {
   for (const backend of isFull ? BACKENDS : BACKENDS.slice(-1))
     describe(backend.name, () => suite(backend));
+  if (isFull)
+    test.each(GUARDS)(
+      "a virtual IP leads to no port of the host while the redirect is gone, by $name",
+      async (guard) => {
+        const lab = await Lab.up();
+        try {
+          await checkVirtualIps(lab, guard);
+        } finally {
+          await lab.down();
+        }
+      },
+    );
 });
+
+async function checkVirtualIps(
+  lab: Lab,
+  { backend, hasNft, flush }: (typeof GUARDS)[number],
+): Promise<void> {
+  await lab.connectContainer();
+  const [host, container] = await Promise.all([lab.actor("host", 0), lab.actor("container", 0)]);
+  for (const [actor, port] of [
+    [host, UNDECLARED],
+    [container, 80],
+  ] as const) {
+    await actor.send({ act: "listenPlain", address: "::", port });
+    await actor.send({ act: "echoDatagrams", port });
+  }
+  const plan = planned(backend, {
+    containerBridges: ["cable"],
+    guardsByIptables: !hasNft,
+    endpoints: [UNDECLARED, PUBLISHED].map((port) => [VIP4, port, "udp"]),
+  });
+  const runner = hasNft ? lab.runner : withoutNft(lab.runner);
+  expect(await applyGuarded(plan, undefined, lab.guard, runner)).toMatchObject({ ok: true });
+  expect(await lab.runner.run(flush.split(" "))).toMatchObject({ code: 0 });
+  for (const protocol of ["tcp", "udp"] as const) await lab.publish(PUBLISHED, "nft", protocol);
+  // Without masquerading, the container's replies to itself would not pass the host.
+  await lab.masquerade("add", CONTAINER.ip, "nft");
+  const call = (address: string, port: number) =>
+    Promise.all([
+      container.send({ act: "dial", address, port }),
+      container.send({ act: "datagram", address, port, text: "echo" }),
+    ]);
+
+  for (const port of [UNDECLARED, PUBLISHED])
+    expect(await call(GATEWAY, port)).toEqual([{ connected: 1 }, "echo"]);
+  const seen = () => Promise.all([host, container].map((actor) => actor.send({ act: "seen" })));
+  const before = await seen();
+  for (const port of [UNDECLARED, PUBLISHED])
+    expect(await call(VIP4, port)).toEqual([{ ECONNREFUSED: 1 }, "silence"]);
+  expect(await seen()).toEqual(before);
+}
 
 function suite(backend: Backend): void {
   let lab: Lab;

@@ -1,8 +1,7 @@
 // Tests `--default-deny-ports`: a port in the range is closed until a workload declares it.
 import { describe, expect, test } from "bun:test";
-import type { Runner } from "../../agent/os/process/exec.ts";
 import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
-import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./support/lab.ts";
+import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER, withoutNft } from "./support/lab.ts";
 import { BACKENDS, planned, REVIEWS_UID, UNMANAGED_UID, VIP4 } from "./support/redirect-plan.ts";
 
 const TASK_PORT = 20_001;
@@ -21,14 +20,6 @@ const dial = (actor: Actor, address: string, port: number): Promise<unknown> =>
   actor.send({ act: "dial", address, port });
 const datagram = (actor: Actor, address: string, port: number): Promise<string> =>
   actor.send<string>({ act: "datagram", address, port, text: "echo" });
-
-const withoutNft = (runner: Runner): Runner => ({
-  ...runner,
-  run: (argv, input) =>
-    argv[0] === "nft"
-      ? Promise.resolve({ code: 127, stdout: "", stderr: "" })
-      : runner.run(argv, input),
-});
 
 const can = process.env["IRONMESH_TIER"] === "full" && canRun("default-deny ports");
 

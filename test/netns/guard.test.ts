@@ -2,7 +2,6 @@
 // plaintext.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
-import type { Runner } from "../../agent/os/process/exec.ts";
 import { applyGuarded, guardedStatus, removeGuarded } from "../../agent/redirect/guard/apply.ts";
 import { listPortConflicts } from "../../agent/redirect/guard/exemptions.ts";
 import {
@@ -14,6 +13,7 @@ import {
   HOST,
   Lab,
   PEER,
+  withoutNft,
 } from "./support/lab.ts";
 import {
   APP_PORT,
@@ -353,21 +353,15 @@ for (const backend of BACKENDS_TRIED)
       test("rejects connections that the nat chains miss, and is removed with the redirect", async () => {
         const lab = await Lab.up();
         try {
-          await withoutNft(lab, backend);
+          await checkWithoutNft(lab, backend);
         } finally {
           await lab.down();
         }
       });
     });
 
-async function withoutNft(lab: Lab, backend: Backend): Promise<void> {
-  const small: Runner = {
-    ...lab.runner,
-    run: (argv, input) =>
-      argv[0] === "nft"
-        ? Promise.resolve({ code: 127, stdout: "", stderr: "" })
-        : lab.runner.run(argv, input),
-  };
+async function checkWithoutNft(lab: Lab, backend: Backend): Promise<void> {
+  const small = withoutNft(lab.runner);
   const [agent, app, unmanaged, peer] = await Promise.all([
     lab.actor("host", AGENT_UID),
     lab.actor("host", REVIEWS_UID),

@@ -190,6 +190,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
         rule('iif "lo" meta l4proto tcp return', ""),
         ...allowTproxied(rule),
         rule(`iif != "lo" ${OPENS} tcp dport @tcp_ports goto refuse`, "workloads"),
+        ...refuseVirtualIps(plan, rule, `${OPENS} `),
         ...(plan.resolvers.length > 0 ? [rule(NAMES, "dns")] : []),
         ...(udp?.input ?? []),
       ],
@@ -239,6 +240,22 @@ const DROP_QUOTING_ICMP = `meta l4proto { icmp, icmpv6 } ct label ${REPLIED_LABE
 const LABELLED_DATAGRAM = `meta l4proto udp ct label ${LABEL} ct direction original goto refuse`;
 
 const NAMES = `meta l4proto udp iif "lo" th dport 53 meta mark ${hex(DNS_MARK)} goto dns`;
+
+/**
+ * Only the agent receives traffic for a virtual IP. These addresses are local, so a packet that
+ * missed the redirect would reach a wildcard socket on the same port. Containers' packets miss it
+ * after a flush, and if a firewall drops their probe. `prefix` precedes the address match.
+ */
+const refuseVirtualIps = ({ guard }: RedirectPlan, rule: MakeRule, prefix: string): string[] =>
+  Object.entries({ ip: guard.vip4, ip6: guard.vip6 }).map(([ip, range]) =>
+    rule(`${prefix}${ip} daddr ${range} goto refuse`, "virtual IPs"),
+  );
+
+/** A container runtime translates such a packet too, if it publishes the same port. */
+const refuseForwardedVirtualIps = (plan: RedirectPlan, rule: MakeRule): string[] =>
+  [OPENS, "meta l4proto udp ct state new"].flatMap((match) =>
+    refuseVirtualIps(plan, rule, `${match} ct original `),
+  );
 
 /**
  * Matches port conflicts: addresses where another program listens on a workload's port. Older
@@ -312,6 +329,7 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
         ...(guard.hasUdp
           ? [rule(LABELLED_DATAGRAM, "containers"), rule(DROP_QUOTING_ICMP, "quotes a reply")]
           : []),
+        ...refuseForwardedVirtualIps(plan, rule),
         checkContainers(rule),
       ],
     },
@@ -421,7 +439,11 @@ const copyEgressChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] => [
         : []),
     ],
   },
-  { name: "egress_forward", hook: FORWARD_HOOK, rules: [checkContainers(rule)] },
+  {
+    name: "egress_forward",
+    hook: FORWARD_HOOK,
+    rules: [...refuseForwardedVirtualIps(plan, rule), checkContainers(rule)],
+  },
 ];
 
 /**
@@ -464,6 +486,7 @@ function udpRules(
     rule('iifname "lo" return', "checked on output"),
     rule("ct direction reply return", "replies to workloads"),
     rule("udp dport @udp_ports goto refuse", "workloads"),
+    ...refuseVirtualIps(plan, rule, ""),
   ];
   return {
     chains: [

@@ -17,7 +17,7 @@ import {
   tcp,
   udp,
 } from "./parts.ts";
-import type { Chain, Match, Rule } from "./rules.ts";
+import type { Chain, Match, Rule, Verdict } from "./rules.ts";
 import { udpPorts } from "./udp.ts";
 
 /**
@@ -107,10 +107,8 @@ export function planRefusals(
     { matches: [tcp, { is: "marked", mark: APP_MARK }], verdict, why: "reused app socket" },
     ...skipPortConflicts(input, "tcp"),
     { matches: [tcp, { is: "in_set", set: "endpoints" }], verdict, why: "mesh endpoints" },
-    { matches: [tcp, { is: "to", cidr: input.vip4 }], verdict, why: "virtual IPs" },
+    ...toVirtualIps(input, "to", [tcp], verdict),
   ];
-  if (input.hasIpv6)
-    out.push({ matches: [tcp, { is: "to", cidr: input.vip6 }], verdict, why: "virtual IPs" });
   const toApps = [tcp, { is: "to_ports", ports: apps }, local] as const;
   const ofApps: Rule[] =
     apps.length === 0 ? [] : [{ matches: toApps, verdict, why: "workloads of this host" }];
@@ -126,12 +124,38 @@ export function planRefusals(
       name: "refuse_in",
       table: "filter",
       entry: { hook: "input", matches: [...opens, { is: "not_in_loopback" }] },
-      rules: [...skipPortConflicts(input, "tcp", { is: "bound_socket" }), ...ofApps],
+      rules: [
+        ...skipPortConflicts(input, "tcp", { is: "bound_socket" }),
+        ...ofApps,
+        ...toVirtualIps(input, "to", [tcp], verdict),
+      ],
+    },
+    {
+      name: "refuse_forward",
+      table: "filter",
+      entry: { hook: "forward", matches: [{ is: "new" }] },
+      rules: [
+        ...toVirtualIps(input, "originally_to", opens, verdict),
+        ...toVirtualIps(input, "originally_to", [udp], { is: "drop" }),
+      ],
     },
     ...planFlowRefusals(input),
     ...(withUdp ? planUdpRefusals(input, withDns) : []),
   ];
 }
+
+/** As refuseVirtualIps() in agent/redirect/guard/ruleset.ts. */
+const toVirtualIps = (
+  { vip4, vip6, hasIpv6 }: RedirectInput,
+  is: "to" | "originally_to",
+  matches: readonly Match[],
+  verdict: Verdict,
+): Rule[] =>
+  [vip4, ...(hasIpv6 ? [vip6] : [])].map((cidr) => ({
+    matches: [...matches, { is, cidr }],
+    verdict,
+    why: "virtual IPs",
+  }));
 
 /**
  * The fallback for agent/redirect/guard/egress.ts. A reply from the endpoint proves that a
@@ -213,6 +237,7 @@ function planUdpRefusals(input: RedirectInput, withDns: boolean): Chain[] {
     },
     { matches: [udp, { is: "in_loopback" }], verdict: leave, why: "checked on output" },
     { matches: [udp, { is: "reply" }], verdict: leave, why: "replies to a workload" },
+    ...toVirtualIps(input, "to", [udp], verdict),
   ];
   if (ports.length > 0) {
     out.push(

@@ -49,6 +49,8 @@ export type Match =
   /** Sent by a socket of another user; packets without a socket (SYN cookies) do not match. */
   | { readonly is: "socket_of_another"; readonly uid: number }
   | { readonly is: "to"; readonly cidr: string }
+  /** The destination that the client dialled, before NAT. */
+  | { readonly is: "originally_to"; readonly cidr: string }
   | { readonly is: "to_local" }
   | { readonly is: "to_ports"; readonly ports: readonly PortRange[] }
   | { readonly is: "from_ports"; readonly ports: readonly PortRange[] }
@@ -178,6 +180,7 @@ export type ChainName =
   | "default_deny_udp"
   | "refuse_out"
   | "refuse_in"
+  | "refuse_forward"
   | "refuse_flow"
   | "refuse_flow_out"
   | "refuse_flow_forward"
@@ -227,7 +230,7 @@ export const hex = (mark: number): string => `0x${mark.toString(16)}`;
 /** The family of a rule that matches an address range, otherwise undefined. */
 export function familyOf(rule: Rule): Family | undefined {
   for (const match of rule.matches) {
-    if (match.is === "to") return match.cidr.includes(":") ? "ip6" : "ip";
+    if ("cidr" in match) return match.cidr.includes(":") ? "ip6" : "ip";
   }
   return undefined;
 }

@@ -355,3 +355,12 @@ export async function eventually(
     await new Promise((resolve) => setTimeout(resolve, 20));
   }
 }
+
+/** A runner for a host on which nft is not installed. */
+export const withoutNft = (runner: Runner): Runner => ({
+  ...runner,
+  run: (argv, input) =>
+    argv[0] === "nft"
+      ? Promise.resolve({ code: 127, stdout: "", stderr: "" })
+      : runner.run(argv, input),
+});
