@@ -142,6 +142,8 @@ function matchText(match: Match, family: Family): string {
       return `-m owner --socket-exists ! --uid-owner ${match.uid}`;
     case "to":
       return `-d ${match.cidr}`;
+    case "confirmed":
+      return "-m conntrack --ctstatus CONFIRMED";
     case "originally_to":
       return `-m conntrack --ctorigdst ${match.cidr}`;
     case "to_local":

@@ -145,6 +145,8 @@ function matchText(match: Match, family: Family): string {
       return `meta skuid != ${match.uid}`; // does not match if the packet has no socket
     case "to":
       return `${match.cidr.includes(":") ? "ip6" : "ip"} daddr ${match.cidr}`;
+    case "confirmed":
+      return "ct status confirmed";
     case "originally_to":
       return `ct original ${match.cidr.includes(":") ? "ip6" : "ip"} daddr ${match.cidr}`;
     case "to_local":

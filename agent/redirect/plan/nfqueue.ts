@@ -18,6 +18,15 @@ const known: Rule = {
   verdict: leave,
   why: "recently reachable",
 };
+/**
+ * A queued packet keeps its conntrack entry, even if the agent deletes that entry meanwhile. If the
+ * entry is older than the redirect, the guard would then reject the packet (guard/apply.ts).
+ */
+const retransmitted: Rule = {
+  matches: [tcp, { is: "confirmed" }],
+  verdict: leave,
+  why: "retransmitted SYN",
+};
 
 const appsOf = (input: RedirectInput): Match[] => [
   tcp,
@@ -53,6 +62,7 @@ export function planHolds(
       rules: [
         ...(exempt === undefined ? [] : [exempt]),
         known,
+        retransmitted,
         ...redirected.map((rule) => ({
           ...rule,
           verdict: rule.verdict.is === "call" ? hold : leave,
@@ -66,6 +76,7 @@ export function planHolds(
       entry: { hook: "prerouting", matches: [tcp, { is: "not_in_loopback" }, syn] },
       rules: [
         known,
+        retransmitted,
         ...(hasApps(input)
           ? [...skipPortConflicts(input, "tcp"), { matches: appsOf(input), verdict: hold, why }]
           : []),

@@ -73,6 +73,8 @@ export type Match =
   | { readonly is: "connection_marked"; readonly mark: number }
   /** Conntrack has seen no reply on this connection or flow. */
   | { readonly is: "new" }
+  /** An earlier packet created the conntrack entry, so NAT rules do not see this one. */
+  | { readonly is: "confirmed" }
   /** The packet is in conntrack's reply direction. */
   | { readonly is: "reply" }
   /** The packet is tracked, and in conntrack's original direction. */

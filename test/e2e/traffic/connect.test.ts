@@ -10,6 +10,7 @@ const can = await canRun("failed connects");
 const PORT = 7200;
 const OF_ROOT = 7210;
 const LATE = 7220;
+const LATE_CALLS = 50;
 
 const SERVICE = `
 apiVersion: ironmesh.dev/v1
@@ -135,14 +136,23 @@ describe.skipIf(!can)("connect()", () => {
     const closed = `nft add table inet lossy && nft 'add chain inet lossy first { type filter hook prerouting priority -400; }' &&
       nft add rule inet lossy first tcp dport ${LATE} counter drop`;
     expect((await rootOfB(closed)).stderr).toBe("");
-    const calls = Promise.all([ADDRESS.b, ADDRESS6.b].map((to) => dial("a", to, LATE)));
-    await eventually("both SYN packets are dropped", async () =>
-      /packets [2-9] /.test((await rootOfB("nft list table inet lossy")).stdout),
-    );
+    // Linux retransmits a SYN after a second, so one arrives during each step of the declaration.
+    const clients = `const outcomes = Array.from({ length: ${LATE_CALLS} }, (_, i) => new Promise((resolve) => setTimeout(() =>
+        require("node:net").connect(${LATE}, i % 2 ? "${ADDRESS.b}" : "${ADDRESS6.b}").on("data", resolve).on("error", resolve).on("close", resolve),
+        i * 1000 / ${LATE_CALLS})));
+      setTimeout(() => console.log("connecting"), 1000);
+      Promise.all(outcomes).then((all) => console.log("outcomes: " + [...new Set(all.map(String))]));`;
+    mesh.hosts.spawn("a", ["node", "-e", clients], { uid: UID.outside, log: "late-clients" });
+    await eventually("all SYNs are sent", () => mesh.log("late-clients").includes("connecting"));
     const late = `\n    - { name: late, ports: [{ port: ${LATE}, protocol: TCP }] }\n---`;
     await mesh.apply(SERVICE.replace("\n---", late));
     expect((await rootOfB("nft delete table inet lossy")).code).toBe(0);
-    expect((await calls).map(([outcome]) => outcome)).toEqual(["hello", "hello"]);
+    const outcomes = await eventually(
+      "all calls end",
+      () => /outcomes: (.*)/.exec(mesh.log("late-clients"))?.[1],
+      30_000,
+    );
+    expect(outcomes).toBe("hello");
   });
   test('fails with "No route to host" when the server\'s host is down', async () => {
     const asRoot = { uid: 0, capabilities: ["net_admin"] };
