@@ -158,6 +158,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   const host: HostComponents = makeHostComponents(options, {
     ...common,
     hasIpv6,
+    isSupervised: notifier !== undefined,
     threads,
     redirectedCalls: () => upgrade.generations.older.withRedirectedCalls(threads.redirectedCalls()),
     onResolvers: (resolvers) => threads.useHostNames(namesConfig(resolvers)),

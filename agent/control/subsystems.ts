@@ -80,8 +80,7 @@ export function subsystemsOf(components: Components): Subsystem[] {
       resume: () => redirect.resume(),
       handOver: () => redirect.handOver(),
       // The rules stay in place, because they prevent plaintext traffic while the agent is down.
-      stop: () =>
-        upgrade.isReplaced ? redirect.handOver() : redirect.stop(notifier !== undefined),
+      stop: () => (upgrade.isReplaced ? redirect.handOver() : redirect.stop()),
       warnings: () => [redirect.warning],
     },
     { resume: () => threads.resume(), shrink: () => threads.shrink() },

@@ -13,7 +13,7 @@ function world(resolvers: readonly string[], refusal = 0) {
   const pending = new Set<() => void>();
   const standby = { isArmed: false };
   const lease = new DnsLease(
-    { backend: "nft", resolvers },
+    { backend: "nft", resolvers, isSupervised: false },
     {
       kernel: {
         send(messages) {

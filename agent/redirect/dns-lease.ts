@@ -1,5 +1,5 @@
-// Renews the lease that enables DNS capture. Each resolver's entry in a kernel set expires after a
-// second or two, and the main thread renews it. If that thread is late, a libc timer renews it.
+// Renews the lease that enables DNS capture. Each resolver's entry in a kernel set expires within
+// seconds, and the main thread renews it. If that thread is late, a libc timer renews it.
 // Capture therefore lasts while the process runs, and ends soon after a kill -9, a SIGSTOP or a
 // hang. Data threads must not renew it, because the kernel blocks them while another program changes
 // the firewall.
@@ -24,6 +24,11 @@ const LIFETIMES = {
   nft: { lifetimeMs: 1_800, renewAfterMs: 1_000 },
 };
 /**
+ * The lifetime while systemd holds the DNS sockets and restarts a dead agent. It covers a restart on
+ * a busy host, and is shorter than the 5 s after which libc repeats a query.
+ */
+const SUPERVISED_LIFETIME_MS = 4_000;
+/**
  * The standby waits slightly longer than the main thread, and then renews often, because its
  * threads are also late on a starved host. It gives up after a minute, because a hung agent would
  * otherwise block every lookup of the host. A starved main thread must not reach that limit.
@@ -32,8 +37,7 @@ const STANDBY = { graceMs: 50, everyMs: 250, untilMs: 60_000 };
 const DNS_PORT = half(53);
 const TCP_AND_UDP = [Uint8Array.of(6), Uint8Array.of(17)];
 
-/** NFTA_SET_ELEM_TIMEOUT */
-const NFT_LIFETIME = [4, Uint8Array.of(0, 0, 0, 0, ...word(LIFETIMES.nft.lifetimeMs))] as const;
+const NFTA_SET_ELEM_TIMEOUT = 4;
 
 const FAMILIES = ["ip", "ip6"] as const;
 const INET = 1;
@@ -47,6 +51,8 @@ const IN_NETWORK_ORDER = 0x4000;
 export interface LeaseConfig {
   readonly backend: RedirectPlan["backend"];
   readonly resolvers: readonly string[];
+  /** True if a service manager holds the DNS sockets and restarts the agent. */
+  readonly isSupervised: boolean;
 }
 
 export interface LeaseDeps {
@@ -58,19 +64,17 @@ export interface LeaseDeps {
 }
 
 export class DnsLease {
-  readonly #backend: RedirectPlan["backend"];
+  #config: LeaseConfig;
   readonly #deps: LeaseDeps;
-  /** The netlink messages, encoded once. */
+  /** The netlink messages of a renewal, encoded once. */
   #add: Uint8Array;
-  #delete: Uint8Array;
   #timer: Timer | undefined;
   #isOver = false;
 
-  constructor({ backend, resolvers }: LeaseConfig, deps: LeaseDeps) {
-    this.#backend = backend;
+  constructor(config: LeaseConfig, deps: LeaseDeps) {
+    this.#config = config;
     this.#deps = deps;
-    this.#add = messages(backend, resolvers, "add");
-    this.#delete = messages(backend, resolvers, "delete");
+    this.#add = messages(config, "add");
   }
 
   /**
@@ -87,9 +91,19 @@ export class DnsLease {
 
   /** Switches to new resolvers. The entries of the old ones expire by themselves. */
   use(resolvers: readonly string[]): void {
-    this.#add = messages(this.#backend, resolvers, "add");
-    this.#delete = messages(this.#backend, resolvers, "delete");
+    this.#configure({ resolvers });
     this.start();
+  }
+
+  /** Returns to the short lifetime, because no restart may follow a requested stop. */
+  shorten(): void {
+    this.#configure({ isSupervised: false });
+    this.#begin();
+  }
+
+  #configure(change: Partial<LeaseConfig>): void {
+    this.#config = { ...this.#config, ...change };
+    this.#add = messages(this.#config, "add");
   }
 
   /**
@@ -115,7 +129,7 @@ export class DnsLease {
 
   #renew(): number {
     const { timers, standby, kernel } = this.#deps;
-    const { renewAfterMs } = LIFETIMES[this.#backend];
+    const { renewAfterMs } = LIFETIMES[this.#config.backend];
     this.#timer = timers.after(renewAfterMs - SLACK_MS, () => this.#renew(), SLACK_MS);
     standby.arm(this.#add, renewAfterMs + STANDBY.graceMs, STANDBY.everyMs, STANDBY.untilMs);
     return kernel.send(this.#add);
@@ -138,7 +152,7 @@ export class DnsLease {
   /** Ends the capture immediately instead of letting it expire. */
   stop(): void {
     this.release();
-    if (this.#delete.length > 0) this.#deps.kernel.send(this.#delete);
+    if (this.#add.length > 0) this.#deps.kernel.send(messages(this.#config, "delete"));
   }
 }
 
@@ -148,23 +162,24 @@ const isOf =
     address.includes(":") === (family === "ip6");
 
 function messages(
-  backend: RedirectPlan["backend"],
-  resolvers: readonly string[],
+  { backend, resolvers, isSupervised }: LeaseConfig,
   verb: "add" | "delete",
 ): Uint8Array {
+  const lifetimeMs = isSupervised ? SUPERVISED_LIFETIME_MS : LIFETIMES[backend].lifetimeMs;
   const ofFamily = FAMILIES.map((family) => ({
     family,
     addresses: resolvers.filter(isOf(family)).map(addressBytes),
   })).filter(({ addresses }) => addresses.length > 0);
   if (ofFamily.length === 0) return new Uint8Array();
-  if (backend === "iptables") return Buffer.concat(ofFamily.map((one) => ipsetMessage(one, verb)));
+  if (backend === "iptables")
+    return Buffer.concat(ofFamily.map((one) => ipsetMessage(one, verb, lifetimeMs)));
   // Adding an existing element does not renew its timeout, so it is deleted and re-added in one
   // transaction. It is added first, because deleting an element that has just expired is an error.
   return transaction(
     ...ofFamily.flatMap((one) => [
       nftMessage(one, NEW_ELEMENTS),
       nftMessage(one, DELETE_ELEMENTS),
-      ...(verb === "add" ? [nftMessage(one, NEW_ELEMENTS, NFT_LIFETIME)] : []),
+      ...(verb === "add" ? [nftMessage(one, NEW_ELEMENTS, lifetimeMs)] : []),
     ]),
   );
 }
@@ -175,11 +190,11 @@ interface OfFamily {
 }
 
 /** linux/netfilter/nf_tables.h */
-function nftMessage(
-  { family, addresses }: OfFamily,
-  type: number,
-  ...lifetime: readonly (typeof NFT_LIFETIME)[]
-): Buffer {
+function nftMessage({ family, addresses }: OfFamily, type: number, lifetimeMs?: number): Buffer {
+  const lifetime =
+    lifetimeMs === undefined
+      ? []
+      : [[NFTA_SET_ELEM_TIMEOUT, Uint8Array.of(0, 0, 0, 0, ...word(lifetimeMs))] as const];
   const keys = addresses.flatMap((address) =>
     // Each part of a key is padded to four bytes.
     TCP_AND_UDP.map((protocol) =>
@@ -195,7 +210,11 @@ function nftMessage(
 }
 
 /** linux/netfilter/ipset/ip_set.h */
-function ipsetMessage({ family, addresses }: OfFamily, verb: "add" | "delete"): Buffer {
+function ipsetMessage(
+  { family, addresses }: OfFamily,
+  verb: "add" | "delete",
+  lifetimeMs: number,
+): Buffer {
   const elements = addresses.flatMap((address) =>
     TCP_AND_UDP.map(
       (protocol) =>
@@ -205,7 +224,7 @@ function ipsetMessage({ family, addresses }: OfFamily, verb: "add" | "delete"): 
             [1, [[(family === "ip" ? 1 : 2) | IN_NETWORK_ORDER, address]]],
             [4 | IN_NETWORK_ORDER, DNS_PORT],
             [7, protocol],
-            [6 | IN_NETWORK_ORDER, word(LIFETIMES.iptables.lifetimeMs / 1_000)],
+            [6 | IN_NETWORK_ORDER, word(lifetimeMs / 1_000)],
           ],
         ] as const,
     ),

@@ -295,6 +295,16 @@ test.skipIf(!isHere)(
   },
 );
 
+test.skipIf(!isHere)("DNS capture outlasts an agent that is frozen for two seconds", async () => {
+  const { statuses } = await callsDuring(async () => {
+    await b.sh(
+      "systemctl kill -s STOP ironmesh-agent; sleep 2; systemctl kill -s CONT ironmesh-agent",
+    );
+    await untilServing(b);
+  });
+  expect(statuses.filter((status) => status !== "200")).toEqual([]);
+});
+
 test.skipIf(!isHere)(
   "systemctl restart loses no request, even with POSTs that cannot be retried",
   async () => {

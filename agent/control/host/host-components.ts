@@ -27,6 +27,8 @@ export interface HostDeps {
   readonly log: Log;
   readonly files: StateFiles;
   readonly hasIpv6: boolean;
+  /** True if a service manager holds the agent's sockets and restarts it. */
+  readonly isSupervised: boolean;
   readonly threads: {
     setSnapshot(snapshot: Snapshot): void;
     readonly publishContainers: ConstructorParameters<typeof TaskNetworks>[0]["publish"];
@@ -72,7 +74,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
   });
   const redirect: HostRedirect = new HostRedirect(
     options,
-    { hasIpv6, resolvers: resolvers.names.captured },
+    { hasIpv6, resolvers: resolvers.names.captured, isSupervised: deps.isSupervised },
     {
       ...common,
       files: deps.files,

@@ -28,6 +28,8 @@ export interface HostRedirectFacts {
   readonly hasIpv6: boolean;
   /** Resolvers whose port 53 is redirected. If empty, DNS is not captured. */
   readonly resolvers: readonly string[];
+  /** True if a service manager holds the agent's sockets and restarts it. */
+  readonly isSupervised: boolean;
 }
 
 const REMOVED =
@@ -44,6 +46,7 @@ const GUARD_INPUT_CHAIN = { family: "inet", table: "ironmesh_guard", name: "hook
 
 export class HostRedirect {
   readonly #options: AgentOptions;
+  readonly #isSupervised: boolean;
   #resolvers: readonly string[];
   readonly #deps: { readonly timers: Timers; readonly log: Log };
   readonly #reconciler: RedirectReconciler;
@@ -58,11 +61,12 @@ export class HostRedirect {
 
   constructor(
     options: AgentOptions,
-    facts: HostRedirectFacts,
+    { isSupervised, ...facts }: HostRedirectFacts,
     deps: Pick<RedirectReconcilerDeps, "timers" | "log" | "files" | "redirectedCalls" | "owners">,
   ) {
     const { redirect, mode, excludeUids, excludeCidrs, excludePorts } = options;
     this.#options = options;
+    this.#isSupervised = isSupervised;
     this.#resolvers = facts.resolvers;
     this.#deps = deps;
     this.#reconciler = new RedirectReconciler(
@@ -204,7 +208,7 @@ export class HostRedirect {
     const backend = await this.#reconciler.chooseBackend();
     if (!backend.ok) return; // logged when the rules are applied
     this.#lease = new DnsLease(
-      { backend: backend.value, resolvers: this.#resolvers },
+      { backend: backend.value, resolvers: this.#resolvers, isSupervised: this.#isSupervised },
       { ...this.#deps, kernel: this.#kernel, standby: new NetfilterStandby() },
     );
     this.#lease.takeOver();
@@ -221,9 +225,10 @@ export class HostRedirect {
    * capture ends, unless our sockets are retained for the next agent. In that case it lasts until a
    * second after this process exits.
    */
-  stop(areSocketsKept: boolean): void {
+  stop(): void {
     this.pause();
-    if (!areSocketsKept) this.#lease?.stop();
+    if (this.#isSupervised) this.#lease?.shorten();
+    else this.#lease?.stop();
   }
 
   /** Stops reconciling during an upgrade, because the successor may have different rules. */

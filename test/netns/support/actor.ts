@@ -567,7 +567,7 @@ async function capture({ backend, resolvers, vip4, vip6 }: Command): Promise<unk
     return kernel.send(messages);
   };
   new DnsLease(
-    { backend: backend as "nft", resolvers: resolvers as string[] },
+    { backend: backend as "nft", resolvers: resolvers as string[], isSupervised: false },
     { kernel: { send }, standby: new NetfilterStandby(), timers: own.wheel, log: SILENT_LOG },
   ).start();
   return "capturing";
