@@ -43,17 +43,18 @@ test("the resources stored for undo are bounded", async () => {
   await expectBoundOfKeptEdits(store);
 });
 
-test.each(AUDITED_CHANGES)("many records like `$action` evict no other class", async (flood) => {
-  const store = new SqliteStore({ path: ":memory:", epoch: 7 });
-  for (const [i, { user, action }] of AUDITED_CHANGES.entries())
-    await store.commit(change(i, { user, actions: [action] }));
-  const actions = Array.from({ length: AUDIT_RECORDS_MAX }, () => flood.action);
-  await store.commit(change(AUDITED_CHANGES.length, { user: flood.user, actions }));
-  const { records } = await store.auditAfter(0, 9);
-  const kept = AUDITED_CHANGES.slice(0, -1).filter((one) => one !== flood);
-  expect(records.slice(0, -AUDIT_RECORDS_MAX)).toMatchObject(kept);
-  await store.close();
-});
+for (const flood of AUDITED_CHANGES)
+  test(`many records like "${flood.action}" evict no other class`, async () => {
+    const store = new SqliteStore({ path: ":memory:", epoch: 7 });
+    for (const [i, { user, action }] of AUDITED_CHANGES.entries())
+      await store.commit(change(i, { user, actions: [action] }));
+    const actions = Array.from({ length: AUDIT_RECORDS_MAX }, () => flood.action);
+    await store.commit(change(AUDITED_CHANGES.length, { user: flood.user, actions }));
+    const { records } = await store.auditAfter(0, 9);
+    const kept = AUDITED_CHANGES.slice(0, -1).filter((one) => one !== flood);
+    expect(records.slice(0, -AUDIT_RECORDS_MAX)).toMatchObject(kept);
+    await store.close();
+  });
 
 test("the epoch survives reopening the file, and rises on request", async () => {
   await inDirectory(async (path) => {

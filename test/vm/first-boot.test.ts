@@ -74,13 +74,16 @@ const untilJournalHas = (machine: Machine, text: string, withinMs = 30_000) =>
   });
 /**
  * Starts the join unit repeatedly, without waiting for its timer, until the member list matches.
+ * Then waits for the unit's end. Until then the old agent serves, and a reboot resumes this join.
  */
 const untilJoinedAgain = (machine: Machine, wanted: RegExp) =>
   eventually(
     `${machine.name} joins again`,
     async () => {
       await machine.sh("systemctl start ironmesh-join; sleep 1");
-      return wanted.test(await members());
+      if (!wanted.test(await members())) return false;
+      await machine.sh(UNTIL_UNIT_ENDS);
+      return true;
     },
     60_000,
   ).catch(async (cause: unknown) => {
@@ -180,8 +183,7 @@ test.skipIf(!isHere)(
     await runOrThrow(["cp", "-a", b.path(state), a.path(state)]);
     await a.start();
     await untilJoinedAgain(a, /^web-b web-ip-10-79-1-1 web-ip-10-79-1-1-\w{6}$/);
-    // The clone's old agent serves until the unit restarts it, which happens after the join.
-    await a.sh(`${UNTIL_UNIT_ENDS}; meshctl host wait --timeout 90s`);
+    await a.sh("meshctl host wait --timeout 90s");
     await untilBCallsA();
     await untilBCallsA(`http://${ADDRESS.a}:8080/`);
     const calls =

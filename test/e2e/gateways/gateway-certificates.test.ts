@@ -2,7 +2,8 @@
 // the app, and c runs the server and the clients.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { mkdirSync, renameSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { GIVEN_CREDENTIALS } from "../../../agent/control/identity/gateway-secrets.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { type TestCa, testCa, testLeaf } from "../../support/security/test-pki.ts";
 import type { ClientsJob, ClientsOutcome } from "../programs/https-clients.ts";
@@ -135,6 +136,12 @@ describe.skipIf(!can)("gateway certificate rotation", () => {
   test("a certificate is served without the config server, also after an agent restart", async () => {
     const certificate = await renew();
     await untilPresented(certificate);
+    // The agent uses a certificate before it is on disk (ADR 95).
+    const stored = `${mesh.stateOf("agent-a")}/${GIVEN_CREDENTIALS}/shop/tls.pem`;
+    await eventually(
+      "the certificate is stored",
+      () => new X509Certificate(readFileSync(stored)).fingerprint256 === certificate,
+    );
     await mesh.kill("server");
     await mesh.kill("a");
     mesh.startAgent("a");
