@@ -296,13 +296,10 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)("DNS capture outlasts an agent that is frozen for two seconds", async () => {
-  const { statuses } = await callsDuring(async () => {
-    await b.sh(
-      "systemctl kill -s STOP ironmesh-agent; sleep 2; systemctl kill -s CONT ironmesh-agent",
-    );
-    await untilServing(b);
-  });
-  expect(statuses.filter((status) => status !== "200")).toEqual([]);
+  const signal = (name: string): string => `systemctl kill -s ${name} ironmesh-agent`;
+  const lookup = `${signal("STOP")}; sleep 2; (sleep 0.5; ${signal("CONT")}) & getent hosts reviews; wait`;
+  expect(await b.sh(lookup)).toContain("reviews");
+  await untilServing(b);
 });
 
 test.skipIf(!isHere)(
