@@ -5,6 +5,7 @@ import { afterAll, beforeAll, expect } from "bun:test";
 import { spawnSync } from "node:child_process";
 import {
   mkdtempSync,
+  readdirSync,
   readFileSync,
   rmSync,
   symlinkSync,
@@ -14,7 +15,7 @@ import {
 import { tmpdir } from "node:os";
 import { fullTierTest } from "../../support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import { type Member, Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("full disks"));
@@ -51,10 +52,14 @@ function fill(name: string): () => void {
   return () => rmSync(path);
 }
 
-function storedUntilMs(host: string): number {
-  const file = `${mesh.stateOf(`agent-${host}`)}/identities/ironmesh-system@host.${host}.json`;
-  return JSON.parse(readFileSync(file, "utf8")).notAfterMs;
+/** When each stored certificate of a host expires. The agent renews them at different times. */
+function storedExpiriesMs(host: Member): number[] {
+  const directory = `${mesh.stateOf(`agent-${host}`)}/identities`;
+  return readdirSync(directory)
+    .filter((name) => name.endsWith(".json"))
+    .map((name) => JSON.parse(readFileSync(`${directory}/${name}`, "utf8")).notAfterMs);
 }
+const storedUntilMs = (host: Member): number => Math.max(...storedExpiriesMs(host));
 
 const codeOf = async (path: string): Promise<string | undefined> =>
   (await mesh.curl("-m", "5", `http://web${path}`).catch(() => undefined))?.code;
@@ -92,7 +97,7 @@ test("a host with a full disk serves beyond its stored certificates, and returns
     "the agent stores its state",
     async () => (await mesh.metric("b", "ironmesh_state_write_failed")) === 0,
   );
-  expect(storedUntilMs("b")).toBeGreaterThan(Date.now());
+  expect(Math.min(...storedExpiriesMs("b"))).toBeGreaterThan(Date.now());
 });
 
 test("a server with a full disk reports it, restarts, and readmits hosts whose certificates expired", async () => {
@@ -101,10 +106,11 @@ test("a server with a full disk reports it, restarts, and readmits hosts whose c
   await mesh.kill("server");
   spawnSync("sh", ["-c", `cat /dev/zero >>${mesh.stateOf("server")}/filler`]);
   await eventually(
-    "the certificate of a expires",
+    "all certificates of a expire",
     () => Date.now() > storedUntilMs("a") + 1_000,
     30_000,
   );
+  expect(await codeOf("/")).not.toBe("200");
   serverArgs.length = 0; // the later tests keep the server down for longer
   mesh.startServer();
   await untilServed();
