@@ -55,9 +55,9 @@ function fill(name: string): () => void {
 /** When each stored certificate of a host expires. The agent renews them at different times. */
 function storedExpiriesMs(host: Member): number[] {
   const directory = `${mesh.stateOf(`agent-${host}`)}/identities`;
-  return readdirSync(directory)
-    .filter((name) => name.endsWith(".json"))
-    .map((name) => JSON.parse(readFileSync(`${directory}/${name}`, "utf8")).notAfterMs);
+  const names = readdirSync(directory).filter((name) => name.endsWith(".json"));
+  expect(names).toHaveLength(2); // the host's certificate and its workload's
+  return names.map((name) => JSON.parse(readFileSync(`${directory}/${name}`, "utf8")).notAfterMs);
 }
 const storedUntilMs = (host: Member): number => Math.max(...storedExpiriesMs(host));
 
