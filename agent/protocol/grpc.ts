@@ -27,21 +27,23 @@ const STATUS_OF_HTTP: { readonly [status: number]: string } = {
 
 export const grpcStatusOfHttp = (status: number): string => STATUS_OF_HTTP[status] ?? UNKNOWN;
 
-/**
- * True for `application/grpc` and `application/grpc+proto`, but not for `application/grpc-web`,
- * which is another protocol.
- */
-export function isGrpc(head: Head): boolean {
+/** True for `application/grpc` and `application/grpc+proto`. gRPC-Web is another protocol. */
+export const isGrpc = (head: Head): boolean => grpcTypeOf(head) === "grpc";
+
+/** `web` stands for every other content type that begins with `application/grpc`. */
+export function grpcTypeOf(head: Head): "grpc" | "web" | undefined {
   const at = head.find("content-type");
-  if (at < 0) return false;
+  if (at < 0) return undefined;
   const { bytes } = head;
   const start = head.fields[4 * at + 2] as number;
   const end = head.fields[4 * at + 3] as number;
   const typeEnd = start + CONTENT_TYPE.length;
-  if (end < typeEnd) return false;
+  if (end < typeEnd) return undefined;
   for (let i = 0; i < CONTENT_TYPE.length; i++)
-    if (LOWER[bytes[start + i] as number] !== CONTENT_TYPE[i]) return false;
-  return end === typeEnd || bytes[typeEnd] === PLUS || bytes[typeEnd] === SEMICOLON;
+    if (LOWER[bytes[start + i] as number] !== CONTENT_TYPE[i]) return undefined;
+  return end === typeEnd || bytes[typeEnd] === PLUS || bytes[typeEnd] === SEMICOLON
+    ? "grpc"
+    : "web";
 }
 
 const UNIT_MS: { readonly [unit: string]: number } = {
@@ -61,6 +63,12 @@ export function parseGrpcTimeout(text: string): number | undefined {
   const [, digits, unit = ""] = /^(\d{1,8})([HMSmun])$/.exec(text) ?? [];
   const unitMs = UNIT_MS[unit];
   return digits === undefined || unitMs === undefined ? undefined : Number(digits) * unitMs;
+}
+
+/** The grpc-timeout field with its CRLF. Its value may have at most eight digits. */
+export function grpcTimeoutField(ms: number): string {
+  const value = ms < 1e8 ? `${Math.ceil(ms)}m` : `${Math.min(Math.ceil(ms / 1_000), 1e8 - 1)}S`;
+  return `grpc-timeout: ${value}\r\n`;
 }
 
 /**

@@ -11,9 +11,9 @@ import {
   truncate,
 } from "../../base/format/logged-call.ts";
 import { formatTime, unknownTimeSpecifier } from "../../base/format/time-format.ts";
+import { GRPC_STATUSES } from "../../base/grpc-status.ts";
 import { escapeJsonForTerminal } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { GRPC_STATUSES } from "../schema/grpc-status.ts";
 import { headerReader, withoutQuery } from "./call-filter.ts";
 
 /** Istio's default: https://istio.io/latest/docs/tasks/observability/logs/access-log/#default-access-log-format */

@@ -35,11 +35,15 @@ export function rewritePath(rule: UriRegex, path: string): string | undefined {
   const matcher = pattern.matcher(path);
   let text = "";
   let at = 0;
+  let lastEnd = -1;
   // A search cannot be interrupted, so each is charged for its worst case in advance.
   while (budget.spend(stepsPerByte * (path.length - at) + rule.rewrite.length)) {
     // The discount is for typical searches. The bound of a loop iteration must hold for the worst.
     matchingSteps.total += (SEARCH_DISCOUNT - 1) * stepsPerByte * (path.length - at);
     if (!matcher.find()) return text + path.slice(at);
+    // RE2 skips an empty match that directly follows a match.
+    if (matcher.end() === lastEnd) continue;
+    lastEnd = matcher.end();
     const replacement = substituted(rule.rewrite, (n) => groupOf(matcher, n));
     text += path.slice(at, matcher.start()) + replacement;
     at = matcher.end();

@@ -287,7 +287,8 @@ export class ClientView {
   #hidden: Set<number> | undefined;
   #hiddenCount = 0;
   readonly #clusters: (UpstreamCluster | undefined)[] = [];
-  readonly #plans = new Map<Destination, ForwardPlan>();
+  /** The routes of a rule with several matches share their destinations, but not their plans. */
+  readonly #plans = new Map<HttpRoute, Map<Destination, ForwardPlan>>();
 
   constructor(mesh: MeshView, workload: number | undefined, clusterCache: ClusterCache) {
     const local = workload === undefined ? undefined : mesh.snapshot.workloads[workload];
@@ -388,7 +389,7 @@ export class ClientView {
   }
 
   plan(route: HttpRoute, destination: Destination): ForwardPlan | undefined {
-    const known = this.#plans.get(destination);
+    const known = this.#plans.get(route)?.get(destination);
     if (known !== undefined) return known;
     if (route.action.is !== "forward") return undefined;
     const cluster =
@@ -396,7 +397,7 @@ export class ClientView {
     const plan = forwardPlan(route, route.action, destination, cluster);
     const version = this.#versionOf(destination);
     const made = version === undefined ? plan : { ...plan, version };
-    this.#plans.set(destination, made);
+    this.#plans.set(route, (this.#plans.get(route) ?? new Map()).set(destination, made));
     return made;
   }
 

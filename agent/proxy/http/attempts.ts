@@ -10,6 +10,7 @@
 import type { LogFields } from "../../base/log.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
+import { statusInHead } from "../../protocol/grpc.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import {
   type AttemptFailure,
@@ -22,6 +23,7 @@ import type { PreambleBytes, UpstreamPreamble } from "../connection/upstream-pre
 import { FAILURES, type Failure } from "../upstream/failure.ts";
 import type { HttpUpstream, Target, UpstreamListener } from "../upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
+import { AttemptHealth } from "./attempt-health.ts";
 import { type Client, pinToClient } from "./ntlm-pinning.ts";
 import { LIMITED_FIELD } from "./request/denial.ts";
 import type { GrpcCall } from "./request/grpc-call.ts";
@@ -38,12 +40,12 @@ const NEVER = Number.POSITIVE_INFINITY;
  */
 const REFUSALS_MAX = 2;
 
-const TOO_MANY = 429;
-
 type State = "idle" | "waiting" | "connecting" | "sent" | "backing_off";
 
 /** The downstream connection of the request. */
 export interface Requester extends Client {
+  /** True once the current request has been received completely. */
+  readonly isRequestDone: boolean;
   /** True if the client has half-closed or is gone, and the current request is its last. */
   readonly hasHalfClosed: boolean;
   /** Builds the upstream preamble with this client's addresses. */
@@ -77,6 +79,7 @@ export class Attempts implements Waiter {
   /** The request bytes that are unsent or may have to be replayed. */
   readonly #sendBuffer: SendBuffer;
   readonly #retries: Retries;
+  readonly #health: AttemptHealth;
   #state: State = "idle";
   #upstream: HttpUpstream | undefined;
   /** The endpoint of the current or last attempt. */
@@ -111,6 +114,7 @@ export class Attempts implements Waiter {
     this.#context = context;
     this.#sendBuffer = new SendBuffer(context.buffers);
     this.#retries = new Retries(context.deps.random);
+    this.#health = new AttemptHealth(exchange, context);
   }
 
   /** Prepares for a new request. */
@@ -127,17 +131,19 @@ export class Attempts implements Waiter {
   }
 
   /**
-   * Computes the load balancing hash. Call it before the first attempt, because `head` is reused
-   * afterwards.
+   * Reads what the attempts need from the head, such as the load balancing hash. Call it before the
+   * first attempt, because `head` is reused afterwards.
    */
-  computeHash({ cluster, source }: ForwardPlan, head: RequestHead, downstream: Stream): void {
+  readHead(plan: ForwardPlan, head: RequestHead, downstream: Stream): void {
+    const { cluster, source } = plan;
     this.#isHttp10 = head.hostField < 0;
+    this.#health.begin(plan, head);
     const key = cluster?.view.hashKey;
     this.#hash = undefined;
     this.newCookie = undefined;
     if (key === undefined) return;
     const from = source === undefined ? downstream : { peerAddress: source };
-    const made = key.ofRequest(head, from) ?? key.newCookie(this.#context.deps.random);
+    const made = key.ofRequest(head, from) ?? key.newCookie(from.peerAddress, downstream.peerPort);
     this.#hash = typeof made === "object" ? made.hash : made;
     this.newCookie = typeof made === "object" ? made.field : undefined;
   }
@@ -269,6 +275,7 @@ export class Attempts implements Waiter {
 
   #use(upstream: HttpUpstream): void {
     this.#upstream = upstream;
+    this.#health.startAttempt();
     this.#noteLocalEnd();
     if (this.#context.deps.log.isDebug)
       this.#debug("endpoint chosen for a request", { isPooled: upstream.isConnected });
@@ -367,8 +374,9 @@ export class Attempts implements Waiter {
     if (this.#failOver()) return true;
     const retry = plan?.retry;
     if (retry === undefined) return false;
-    const isWanted = retriesStatus(retry, status) || retriesGrpcStatus(retry, grpc.status);
-    if (!isWanted && status !== TOO_MANY) return false;
+    const grpcStatus = grpc.hasStatus ? statusInHead(this.#context.responseHead) : undefined;
+    const isWanted = retriesStatus(retry, status) || retriesGrpcStatus(retry, grpcStatus ?? "");
+    if (!isWanted && status < 400) return false;
     const isLimited = this.#context.responseHead.find(LIMITED_FIELD) >= 0;
     if (isLimited ? !retry.on.includes("envoy-ratelimited") : !isWanted) return false;
     if (!this.#mayRetry()) return false;
@@ -422,7 +430,8 @@ export class Attempts implements Waiter {
   #failed(kind: AttemptFailure, failure: Failure): void {
     if (this.#context.deps.log.isDebug)
       this.#debug("attempt failed", { reason: kind, transport: this.transportFailure });
-    this.reportLoss();
+    if (kind === "per_try_timeout") this.reportTimeout("route");
+    else this.reportLoss();
     this.drop();
     const retry = this.#exchange.plan?.retry;
     const wants = retry !== undefined && retriesFailure(retry, kind);
@@ -479,7 +488,17 @@ export class Attempts implements Waiter {
   // ---- completion
 
   #reportStatus(status: number): void {
-    if (this.target !== undefined) this.#exchange.plan?.cluster?.reportStatus(this.target, status);
+    if (this.target !== undefined) this.#health.reportStatus(this.target, status);
+  }
+
+  /**
+   * Reports to outlier detection that a route's timeout or the client's deadline ended the attempt.
+   * It does not count after the response head, nor while the client is still sending.
+   */
+  reportTimeout(by: "route" | "client"): void {
+    const { state, connection } = this.#exchange;
+    if (this.#upstream !== undefined && state === "trying" && connection.isRequestDone)
+      this.#health.reportTimeout(this.#upstream.target, by);
   }
 
   /** Reports a missing or malformed response to outlier detection. */

@@ -43,8 +43,6 @@ type State = "over" | "delayed" | "trying" | "responding";
 
 /** The downstream connection that an exchange serves. */
 export interface Downstream extends Requester, ResponseSink {
-  /** True once the current request has been received completely. */
-  readonly isRequestDone: boolean;
   /** Applies backpressure, because the upstream is not keeping up with the request. */
   pauseRequest(): void;
   resumeRequest(): void;
@@ -253,7 +251,8 @@ export class Exchange implements Due, UpstreamListener {
     const { web } = this.grpc;
     const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
     const until = web?.isText === true ? headEnd : stop; // its body is re-encoded
-    const cut = sender.writeRequest(head, fields, plan, bytes, headEnd, until, room, this.trace);
+    const all = this.grpc.isGrpc ? this.grpc.fieldsWithTimeout(fields, head, plan) : fields;
+    const cut = sender.writeRequest(head, all, plan, bytes, headEnd, until, room, this.trace);
     if (cut < 0) {
       this.connection.refuse(FAILURES.head_too_long);
       return;
@@ -261,7 +260,7 @@ export class Exchange implements Due, UpstreamListener {
     this.entry?.keepMadeId(sender.madeId);
     this.plan = plan;
     if (plan.version !== undefined) this.#counted.sent(plan.version, this.startMs);
-    this.attempts.computeHash(plan, head, this.connection.from);
+    this.attempts.readHead(plan, head, this.connection.from);
     const delayMs = delayOf(plan, this.#context.deps.random);
     if (delayMs > 0) {
       this.state = "delayed";
@@ -339,6 +338,9 @@ export class Exchange implements Due, UpstreamListener {
       this.pace.continued(this.#context.nowMs());
       this.arm(this.pace.dueMs);
     }
+    // As in Envoy, a route's `remove` also applies to 103 Early Hints.
+    for (const { remove } of this.plan?.responseEdits ?? [])
+      for (const name of remove) head.drop(name.toLowerCase());
     if (!this.response.sendInterim(head, bytes, headEnd)) this.onInvalidResponse();
   }
 
@@ -508,7 +510,7 @@ export class Exchange implements Due, UpstreamListener {
       this.#try(this.plan);
       this.armNext();
     } else {
-      this.attempts.reportLoss();
+      this.attempts.reportTimeout(nowMs >= this.startMs + this.grpc.timeoutMs ? "client" : "route");
       this.giveUp(FAILURES.request_timeout);
     }
   }
@@ -564,6 +566,9 @@ export class Exchange implements Due, UpstreamListener {
    */
   abandon(isUndecided = false): void {
     if (this.state === "over" && !isUndecided) return;
+    // A gRPC client cancels at its deadline, a little before the agent's own timer fires.
+    if (this.#context.nowMs() > this.startMs + this.grpc.timeoutMs / 2)
+      this.attempts.reportTimeout("client");
     this.attempts.drop();
     this.flags = FAILURES.downstream_gone.flag;
     this.details = FAILURES.downstream_gone.details;

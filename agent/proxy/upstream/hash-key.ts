@@ -1,6 +1,5 @@
 // Computes the hash for a DestinationRule's consistentHash from a client or a request. Undefined
 // means that there is nothing to hash, so any endpoint may be used, as in Envoy.
-import type { Random } from "../../base/clock.ts";
 import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
 import type { HashBy } from "../../policy/clusters.ts";
 import { cookiesNamed } from "../../policy/jwt/token-locations.ts";
@@ -44,13 +43,17 @@ export class HashKey {
 
   /**
    * Generates an affinity cookie for a client that has none. Returns its hash and Set-Cookie field,
-   * or undefined if the rule sets no cookie.
+   * or undefined if the rule sets no cookie. As in Envoy, the value depends on the connection, so
+   * that a page's first requests reach one endpoint.
    */
-  newCookie(random: Random): { readonly hash: number; readonly field: string } | undefined {
+  newCookie(
+    address: string,
+    port: number,
+  ): { readonly hash: number; readonly field: string } | undefined {
     const by = this.#by;
     if (by.is !== "cookie" || by.sets === undefined) return undefined;
-    const randomHex = (): string => (random.int32() >>> 0).toString(16).padStart(8, "0");
-    const value = randomHex() + randomHex();
-    return { hash: keyHash(value), field: `set-cookie: ${by.name}=${value}; ${by.sets}\r\n` };
+    const hex = (text: string): string => (keyHash(text) >>> 0).toString(16).padStart(8, "0");
+    const value = hex(`${this.#hostAddress} ${address} ${port}`) + hex(`${port} ${address}`);
+    return { hash: keyHash(value), field: `set-cookie: ${by.name}="${value}"; ${by.sets}\r\n` };
   }
 }

@@ -5,8 +5,9 @@ import type { Deadline } from "../../base/timer-wheel.ts";
 import { Balancer } from "../../resilience/balancer.ts";
 import { isDown, vouchFor } from "../../resilience/host-health.ts";
 import { LocalityBalancer } from "../../resilience/locality-balancer.ts";
-import { OutlierDetector, type Verdict, verdictOf } from "../../resilience/outlier.ts";
+import { OutlierDetector, type Verdict } from "../../resilience/outlier.ts";
 import { recentRequests, recordRequest } from "../../resilience/recent-requests.ts";
+import { RecentSuccesses } from "../../resilience/recent-successes.ts";
 import { retriesMax } from "../../resilience/retry.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 import type { PreambleBytes } from "../connection/upstream-preamble.ts";
@@ -41,6 +42,7 @@ export class UpstreamCluster {
   readonly #recheck: Deadline;
   #balancer: Pick<Balancer, "pick">;
   #detector: OutlierDetector | undefined;
+  #successes: RecentSuccesses | undefined;
 
   constructor(view: ClusterView, context: ThreadContext) {
     this.view = view;
@@ -130,8 +132,9 @@ export class UpstreamCluster {
     return this.view.targets[position];
   }
 
-  reportStatus(target: Target, status: number): void {
-    this.report(target, verdictOf(status, this.view.outlier?.errorCodes));
+  get successes(): RecentSuccesses {
+    this.#successes ??= new RecentSuccesses();
+    return this.#successes;
   }
 
   report(target: Target, verdict: Verdict): void {

@@ -2,7 +2,6 @@
 import type { CorsPolicySpec } from "../../../api/networking/cors-policy.ts";
 import type { HttpMatchSpec, StringMatchSpec } from "../../../api/networking/http-match.ts";
 import type { HttpRouteSpec } from "../../../api/networking/virtual-service.ts";
-import { GRPC_STATUSES } from "../../../api/schema/grpc-status.ts";
 import type { HeaderOperationsSpec } from "../../../api/schema/http-fields.ts";
 import {
   isHostHeader,
@@ -10,6 +9,7 @@ import {
   RETRY_NEVER,
   routeClaimOf,
 } from "../../../api/schema/policy-values.ts";
+import { GRPC_STATUSES } from "../../../base/grpc-status.ts";
 import { DEFAULT_RETRY, NO_HEADERS } from "../../default-route.ts";
 import type {
   ClaimMatch,

@@ -348,7 +348,7 @@ export class Routes {
 
   /**
    * Absent if no VirtualService has TLS rules. No default route is added, so unmatched names are
-   * rejected, as in Istio.
+   * rejected. Istio passes them through.
    */
   #tlsRoutes(
     rules: readonly VirtualService[],

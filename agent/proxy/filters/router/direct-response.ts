@@ -65,7 +65,7 @@ function pathOf(
   const uri = prefixRewrite === undefined ? given : replacePath(prefixRewrite, matches, head.path);
   if (!uri) return asTarget(head.target);
   const [path = "", ...fragment] = uri.split("#");
-  const hasQuery = path.includes("?") || head.queryEnd === head.queryStart;
+  const hasQuery = path.includes("?") || head.queryStart === head.pathEnd;
   const target = asTarget(rooted(hasQuery ? path : `${path}?${head.query}`));
   return fragment.length === 0 ? target : `${target}#${asTarget(fragment.join("#"))}`;
 }

@@ -32,7 +32,12 @@ import type { ProxyContext } from "../../context/proxy-context.ts";
 import type { Pause } from "../../http/paused-request.ts";
 import type { Peers } from "../../http/request/access-record.ts";
 import { withDecision } from "../../http/request/denial.ts";
-import { fillPlan, fillReply, type RequestInfo } from "../../http/request/field-values.ts";
+import {
+  fillPlan,
+  fillReply,
+  type RequestInfo,
+  withPlanHeaders,
+} from "../../http/request/field-values.ts";
 import {
   type ForwardPlan,
   type LocalReply,
@@ -78,7 +83,7 @@ export abstract class RouteSteps {
   ): ForwardPlan | LocalReply | Pause {
     const found = this.find(head, pause);
     if (!("action" in found)) return found;
-    return this.#fault(found) ?? this.balance(found, head, from);
+    return this.#fault(found, head, from) ?? this.balance(found, head, from);
   }
 
   /**
@@ -98,11 +103,20 @@ export abstract class RouteSteps {
   }
 
   /** Applies fault injection. Returns a Pause if the abort is delayed. */
-  #fault({ action, name }: HttpRoute): LocalReply | Pause | undefined {
-    const { abort, delay } = (action.is === "forward" ? action.fault : undefined) ?? {};
+  #fault(route: HttpRoute, head: RequestHead, from: Stream): LocalReply | Pause | undefined {
+    const { action, name } = route;
+    if (action.is !== "forward" || action.fault === undefined) return undefined;
+    const { abort, delay } = action.fault;
     if (abort === undefined || !this.proxy.sample(abort.percent)) return undefined;
     const { status, grpcStatus } = abort;
-    return this.#delayed(delay, { ...localReply(FAILURES.fault_abort), status, grpcStatus }, name);
+    const reply = { ...localReply(FAILURES.fault_abort), status, grpcStatus };
+    const plan = this.#choose(route, action, head);
+    if (plan.is !== "forward") return this.#delayed(delay, reply, name);
+    return this.#delayed(
+      delay,
+      withPlanHeaders(reply, this.#filled(plan, route, head, from)),
+      name,
+    );
   }
 
   #delayed(delay: Fault["delay"], reply: LocalReply, route: string): LocalReply | Pause {
@@ -131,8 +145,14 @@ export abstract class RouteSteps {
     }
     const plan = this.#forward(route, action, head);
     if (plan.is !== "forward") return this.#delayed(action.fault?.delay, plan, route.name);
-    if (plan.formats === undefined) return plan;
-    return fillPlan(plan, this.#sent(route, head, from, plan));
+    const filled = this.#filled(plan, route, head, from);
+    if (filled.cluster !== undefined) return filled;
+    const reply = withPlanHeaders(localReply(FAILURES.no_cluster), filled);
+    return this.#delayed(action.fault?.delay, reply, route.name);
+  }
+
+  #filled(plan: ForwardPlan, route: HttpRoute, head: RequestHead, from: Stream): ForwardPlan {
+    return plan.formats === undefined ? plan : fillPlan(plan, this.#sent(route, head, from, plan));
   }
 
   #sent(route: HttpRoute, head: RequestHead, from: Stream, plan?: ForwardPlan): RequestInfo {
@@ -265,6 +285,8 @@ export class Routing extends RouteSteps {
 
   find(head: RequestHead, pause: Pause | undefined): HttpRoute | ForwardPlan | LocalReply | Pause {
     this.proxy.headView.setUser(undefined, undefined);
+    // HTTP/1.1 has no scheme. As in Envoy, a local proxy that terminated TLS can report it.
+    if (!this.isHttp2 && head.joined("x-forwarded-proto") === "https") head.scheme = "https";
     const resolved = this.#destination;
     if (resolved.is === "service") {
       if (resolved.port.protocol === "tcp") return this.#byTcpRoute(resolved.port);

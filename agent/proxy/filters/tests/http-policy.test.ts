@@ -39,7 +39,7 @@ describe("routes", () => {
     const apps = app(mesh, () => undefined);
     sendRequest(mesh, "GET /a/b?c HTTP/1.1\r\nhost: server\r\n\r\n");
     expect(apps[0]?.text).toStartWith("GET /new/b?c HTTP/1.1\r\nhost: other\r\n");
-    expect(apps[0]?.text).not.toContain("host: server");
+    expect(apps[0]?.text).not.toContain("\r\nhost: server");
   });
 
   test("a regex rewrite keeps the query, and cannot break the request line", () => {

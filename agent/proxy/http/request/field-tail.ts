@@ -30,14 +30,14 @@ export class FieldTail {
     this.isFull = false;
   }
 
-  /** `fields` must be complete lines, each with its CRLF. */
-  append(fields: Uint8Array): void {
-    const length = fields.length;
+  /** The appended bytes must add up to complete lines, each with its CRLF. */
+  append(fields: Uint8Array, start = 0, end = fields.length): void {
+    const length = end - start;
     if (this.end + length > this.#limit) {
       this.isFull = true;
       return;
     }
-    copyBytes(fields, 0, length, this.bytes, this.end);
+    copyBytes(fields, start, end, this.bytes, this.end);
     this.end += length;
   }
 }

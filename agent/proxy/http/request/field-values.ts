@@ -1,7 +1,7 @@
 // Evaluates Envoy's format operators in a route's header values
 // (agent/base/format/field-format.ts). Request operators are filled in when the request is
 // forwarded, and response operators when the response arrives.
-import { concat } from "../../../base/bytes.ts";
+import { concat, readText } from "../../../base/bytes.ts";
 import { addressIn, fillFormat, type Operator, portIn } from "../../../base/format/field-format.ts";
 import { formatTime } from "../../../base/format/time-format.ts";
 import type { TlsFacts } from "../../../base/net/tls-settings.ts";
@@ -9,7 +9,13 @@ import type { HeaderEdit, HeaderField } from "../../../policy/routing.ts";
 import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
 import type { Peers } from "./access-record.ts";
 import { certificatePart } from "./certificate-parts.ts";
-import { type FieldPlan, type ForwardPlan, fieldPlan } from "./traffic-plan.ts";
+import {
+  type FieldPlan,
+  type ForwardPlan,
+  fieldPlan,
+  fieldsOf,
+  type LocalReply,
+} from "./traffic-plan.ts";
 
 type Resolve = (operator: Operator, fields: EditedFields) => string | undefined;
 
@@ -179,13 +185,16 @@ function requestValue(
 const timeBy = (format: string, atMs: number | undefined): string =>
   atMs === undefined ? "" : formatTime(format || "%Y-%m-%dT%H:%M:%E3SZ", new Date(atMs));
 
-/** Returns the first parameter with that name, undecoded. */
+/** Returns the first parameter with that name, percent-decoded as in Envoy. Control bytes stay encoded. */
 function paramIn(query: string, name: string): string {
   const found = query
     .replace(/^\?/, "")
     .split("&")
     .find((pair) => pair.split("=", 1)[0] === name);
-  return found?.slice(name.length + 1) ?? "";
+  return (found?.slice(name.length + 1) ?? "").replace(/(?:%(?!7f)[2-9a-f][0-9a-f])+/gi, (run) => {
+    const bytes = Uint8Array.from(run.slice(1).split("%"), (hex) => Number.parseInt(hex, 16));
+    return readText(bytes, 0, bytes.length);
+  });
 }
 
 /** For `NAME?OTHER`, returns the first non-empty value. */
@@ -241,6 +250,13 @@ export function finishPlan(plan: FieldPlan, head: ResponseHead, response: Respon
       : responseValue(operator, response);
   const made = fieldPlan((plan.late ?? []).map((edit) => fields.edit(edit, resolve)));
   return { drops: [...made.drops, ...plan.drops], tail: concat([made.tail, plan.tail]) };
+}
+
+/** Adds a plan's response headers to a reply that replaces its forwarding. */
+export function withPlanHeaders(reply: LocalReply, { responseEdits }: ForwardPlan): LocalReply {
+  const { status, flag: flags, details } = reply;
+  const response = { status, flags, details, afterMs: 0, attempts: 0, upstream: undefined };
+  return { ...reply, fields: fieldsOf(finishEdits(responseEdits, response)) };
 }
 
 /** Computes the header edits for a local reply. */

@@ -1,9 +1,12 @@
 // The gRPC state of the current request: deadline, status and message counts. Also converts local
 // replies to a form that gRPC clients understand. Part of an Exchange, and reused with it.
+import { bytesOf, concat } from "../../../base/bytes.ts";
 import type { RequestFamily } from "../../../observe/metrics/request-metrics.ts";
 import {
   grpcMessage,
   grpcStatusOfHttp,
+  grpcTimeoutField,
+  grpcTypeOf,
   isGrpc,
   parseGrpcTimeout,
   statusInHead,
@@ -13,9 +16,14 @@ import { MessageCounter } from "../../../protocol/grpc-messages.ts";
 import type { BodyReader } from "../../../protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
 import { type WebCall, webCallOf } from "./grpc-web-call.ts";
-import type { LocalReply } from "./traffic-plan.ts";
+import type { ForwardPlan, LocalReply } from "./traffic-plan.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
+
+let lastTimeout: { readonly ms: number; readonly field: Uint8Array } = {
+  ms: NEVER,
+  field: new Uint8Array(0),
+};
 
 export class GrpcCall {
   isGrpc = false;
@@ -23,6 +31,8 @@ export class GrpcCall {
   timeoutMs = NEVER;
   /** The grpc-status, or "" until it is known. */
   status = "";
+  /** True for gRPC, and for gRPC-Web whether it is translated or not. */
+  hasStatus = false;
   /** Set if the client uses gRPC-Web and the app gRPC. */
   web: WebCall | undefined;
   readonly #requests = new MessageCounter();
@@ -30,6 +40,7 @@ export class GrpcCall {
 
   forget(): void {
     this.isGrpc = false;
+    this.hasStatus = false;
     this.timeoutMs = NEVER;
     this.status = "";
     this.web = undefined;
@@ -41,7 +52,9 @@ export class GrpcCall {
    */
   begin(head: RequestHead, body: BodyReader, takesWeb: boolean): void {
     this.web = takesWeb ? webCallOf(head) : undefined;
-    this.isGrpc = this.web !== undefined || isGrpc(head);
+    const type = grpcTypeOf(head);
+    this.hasStatus = type !== undefined;
+    this.isGrpc = this.web !== undefined || type === "grpc";
     body.watcher = this.isGrpc ? this.#requests : undefined;
     if (!this.isGrpc) return;
     if (this.web !== undefined) body.watcher = this.web.watchRequest(this.#requests);
@@ -49,6 +62,16 @@ export class GrpcCall {
     this.#responses.begin();
     const timeout = head.find("grpc-timeout");
     if (timeout >= 0) this.timeoutMs = parseGrpcTimeout(head.value(timeout)) ?? NEVER;
+  }
+
+  /** Replaces the call's grpc-timeout if the route allows an attempt less time, as Envoy does. */
+  fieldsWithTimeout(fields: Uint8Array, head: RequestHead, plan: ForwardPlan): Uint8Array {
+    const routeMs = Math.min(plan.timeoutMs ?? NEVER, plan.retry?.perTryTimeoutMs ?? NEVER);
+    if (routeMs >= this.timeoutMs) return fields;
+    head.drop("grpc-timeout");
+    if (lastTimeout.ms !== routeMs)
+      lastTimeout = { ms: routeMs, field: bytesOf(grpcTimeoutField(routeMs)) };
+    return fields.length === 0 ? lastTimeout.field : concat([fields, lastTimeout.field]);
   }
 
   /**

@@ -6,6 +6,7 @@ import { bytesOf } from "../../../base/bytes.ts";
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import type { Network } from "../../../base/net/net.ts";
 import type { RequestIds } from "../../../observe/logs/request-id.ts";
+import type { Rewrite } from "../../../policy/routing.ts";
 import {
   editInPlace,
   editInto,
@@ -20,7 +21,16 @@ import { SCHEME_NAME, takesScheme } from "./scheme-field.ts";
 import type { FieldPlan, ForwardPlan } from "./traffic-plan.ts";
 
 const AS_IT_IS: RequestRewrite = { target: undefined, authority: undefined };
+/** A longer copy of the path could make a request too large for its app. */
+const ORIGINAL_BYTES_MAX = 4_096;
+const ORIGINAL_PATH = originalField("x-envoy-original-path");
+const ORIGINAL_HOST = originalField("x-envoy-original-host");
+const CRLF = bytesOf("\r\n");
 const CLOSE = bytesOf("connection: close\r\n");
+
+function originalField(name: string): { readonly name: string; readonly prefix: Uint8Array } {
+  return { name, prefix: bytesOf(`${name}: `) };
+}
 
 export class HeadSender {
   /** The output is bytes[start..end). */
@@ -68,6 +78,7 @@ export class HeadSender {
     const tail = this.#requestTail(head, identityFields, plan.request);
     trace?.propagate(head, plan, tail, this.madeId);
     if (head.find(SCHEME_NAME) >= 0 && !takesScheme(plan)) head.drop(SCHEME_NAME);
+    if (plan.rewrite !== undefined) this.#addOriginals(head, plan.rewrite);
     if (tail.isFull) return -1;
     const rewrite = plan.rewrite === undefined ? undefined : rewriteOf(plan.rewrite, plan, head);
     if (rewrite === undefined && plan.rewrite !== undefined) return -1;
@@ -133,6 +144,22 @@ export class HeadSender {
     tail.append(identityFields);
     tail.append(plan.tail);
     return tail;
+  }
+
+  /** Tells the app what a rewrite has replaced, as Envoy does. */
+  #addOriginals(head: RequestHead, { uri, uriRegex, authority }: Rewrite): void {
+    if ((uri ?? uriRegex) !== undefined)
+      this.#addOriginal(head, ORIGINAL_PATH, head.targetStart, head.targetEnd);
+    if (authority !== undefined)
+      this.#addOriginal(head, ORIGINAL_HOST, head.hostStart, head.hostEnd);
+  }
+
+  #addOriginal(head: RequestHead, field: typeof ORIGINAL_PATH, start: number, end: number): void {
+    head.drop(field.name);
+    if (start === end || end - start > ORIGINAL_BYTES_MAX) return;
+    this.#tail.append(field.prefix);
+    this.#tail.append(head.bytes, start, end);
+    this.#tail.append(CRLF);
   }
 
   #write(

@@ -28,7 +28,7 @@ function targetOf(
   matches: readonly HttpMatch[],
   head: RequestHead,
 ): string | undefined {
-  const query = head.queryEnd > head.queryStart ? `?${head.query}` : "";
+  const query = head.queryStart > head.pathEnd ? `?${head.query}` : "";
   const path =
     uriRegex === undefined
       ? replacePath(uri ?? "/", matches, head.path)

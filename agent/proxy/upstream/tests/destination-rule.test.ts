@@ -345,15 +345,15 @@ test("httpCookie: a cookie pins its client to an endpoint, and a client without 
   expect(times(makeCall("cookie: a=b; user=ann\r\n", "{}")).size).toBe(4);
   expect(times(makeCall("", hashed(""))).size).toBe(4);
   expect(makeCall("", hashed(""))().set).toBeUndefined();
-  expect(makeCall("", hashed(", ttl: 0s"))().set).toMatch(/^user=[0-9a-f]{16}; HttpOnly$/);
+  expect(makeCall("", hashed(", ttl: 0s"))().set).toMatch(/^user="[0-9a-f]{16}"; HttpOnly$/);
 
   const full =
     ", ttl: 90s, path: /a, attributes: [{ name: SameSite, value: Lax }, { name: Secure }]";
   const request = makeCall("", hashed(full));
   for (let i = 0; i < 8; i++) {
     const { by, set = "" } = request();
-    expect(set.slice(21)).toBe("; Max-Age=90; Path=/a; SameSite=Lax; Secure; HttpOnly");
-    expect(request(`cookie: ${set.slice(0, 21)}\r\n`)).toEqual({ by, set: undefined });
+    expect(set.slice(23)).toBe("; Max-Age=90; Path=/a; SameSite=Lax; Secure; HttpOnly");
+    expect(request(`cookie: ${set.slice(0, 23)}\r\n`)).toEqual({ by, set: undefined });
   }
 });
 

@@ -1,4 +1,4 @@
-// gRPC status codes by name, with the HTTP status that Envoy returns to non-gRPC clients.
+// gRPC status codes by name, with the equivalent HTTP status.
 // https://grpc.io/docs/guides/status-codes/
 
 interface GrpcStatus {

@@ -1,0 +1,134 @@
+// Tests which failures of gRPC calls and which timeouts eject an endpoint. An ejection applies to
+// all clients of the agent, so one client must not be able to eject a healthy endpoint.
+import { expect, test } from "bun:test";
+import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import { ADDRESSES, documents } from "../../../../test/support/mesh/external-service.ts";
+
+const POLICY =
+  "{ loadBalancer: { simple: ROUND_ROBIN }, outlierDetection: { consecutive5xxErrors: 2, maxEjectionPercent: 100, baseEjectionTime: 1h } }";
+const APP_MS = 40;
+
+/** Returns the gRPC status for a request at one of two endpoints. Undefined: the app hangs. */
+type App = (request: string, endpoint: number) => number | undefined;
+
+/** The service is in namespace `shop`, and the client in `default`. */
+class Service {
+  readonly #mesh: DocumentMesh;
+
+  constructor(app: App, route = "retries: { attempts: 0 }", routeNamespace = "shop") {
+    const service = documents(POLICY, ADDRESSES.slice(0, 2)).replaceAll(
+      "name: out }",
+      "name: out, namespace: shop }",
+    );
+    this.#mesh = new DocumentMesh(
+      `${service}---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: out, namespace: ${routeNamespace} }
+spec: { hosts: [out.example], http: [{ ${route}, route: [{ destination: { host: out.example } }] }] }
+`,
+      { network: { latencyMs: 0 } },
+    );
+    for (const endpoint of [0, 1])
+      this.#mesh.fabric.host(ADDRESSES[endpoint] ?? "").listen(80, (stream) => {
+        const end = new TextEnd().attach(stream);
+        end.onText = () => {
+          const status = app(end.take(), endpoint);
+          const response = `HTTP/1.1 200 OK\r\ngrpc-status: ${status}\r\ncontent-length: 0\r\n\r\n`;
+          if (status !== undefined) this.#mesh.clock.after(APP_MS, () => end.send(response));
+        };
+      });
+  }
+
+  /** Sends 20 requests. Each client gives up after `waitMs`. Returns the number that failed. */
+  failures(path: string, fields: string, waitMs = 1_000): number {
+    let failed = 0;
+    for (let i = 0; i < 20; i++) {
+      const client = this.#mesh.dial("out.example", 80);
+      client.send(`POST ${path} HTTP/1.1\r\nhost: out.example\r\n${fields}\r\n`);
+      this.#mesh.clock.pass(waitMs);
+      if (!client.text.includes("grpc-status: 0")) failed++;
+      client.stream?.reset();
+      this.#mesh.clock.pass(10);
+    }
+    expect(this.#mesh.bugs).toEqual([]);
+    return failed;
+  }
+
+  get ejections(): number {
+    return this.#mesh.client.count("ironmesh_endpoint_ejections_total");
+  }
+}
+
+const GRPC = "content-type: application/grpc\r\n";
+const within = (ms: number): string => `${GRPC}grpc-timeout: ${ms}m\r\n`;
+const healthy: App = (request) => (request.includes("/Unknown") ? 12 : 0);
+const hangsAtOne: App = (_, endpoint) => (endpoint === 0 ? undefined : 0);
+
+test.each([
+  [2, 1],
+  [4, 1],
+  [8, 0],
+  [12, 1],
+  [13, 1],
+  [14, 1],
+])("gRPC status %d at one of two endpoints causes %d ejections", (status, ejections) => {
+  const service = new Service((_, endpoint) => (endpoint === 0 ? status : 0));
+  const failed = service.failures("/a.A/Get", GRPC);
+  expect(service.ejections).toBe(ejections);
+  // The first failure may precede the first success elsewhere, and then does not count.
+  expect(ejections === 1 ? [2, 3] : [10]).toContain(failed);
+});
+
+test.each([
+  ["the agent ends the call", 1_000],
+  ["the client cancels the call", 490],
+])("an endpoint that hangs is ejected if %s at the deadline", (_, waitMs) => {
+  const service = new Service(hangsAtOne);
+  expect(service.failures("/a.A/Get", within(500), waitMs)).toBeLessThanOrEqual(3);
+  expect(service.ejections).toBe(1);
+});
+
+test("a call that its client cancels early ejects no endpoint", () => {
+  const service = new Service(hangsAtOne);
+  expect(service.failures("/a.A/Get", within(5_000), 500)).toBe(10);
+  expect(service.ejections).toBe(0);
+});
+
+test("short deadlines and unknown methods eject no healthy endpoint", () => {
+  const service = new Service(healthy);
+  expect(service.failures("/a.A/Get", GRPC, 100)).toBe(0);
+  expect(service.failures("/a.A/Get", within(1), 100)).toBe(20);
+  expect(service.failures("/a.A/Get", within(APP_MS - 20), 100)).toBe(20);
+  expect(service.failures("/a.A/Unknown", GRPC, 100)).toBe(20);
+  expect(service.ejections).toBe(0);
+});
+
+test("an app that reports a short deadline as exceeded is not ejected", () => {
+  const service = new Service((request) => (request.includes("grpc-timeout") ? 4 : 0));
+  expect(service.failures("/a.A/Get", GRPC, 100)).toBe(0);
+  expect(service.failures("/a.A/Get", within(APP_MS + 20), 100)).toBe(20);
+  expect(service.ejections).toBe(0);
+});
+
+test.each([
+  ["shop", 2],
+  ["default", 0],
+])("a short timeout of a route in namespace %s causes %d ejections", (namespace, ejections) => {
+  const service = new Service(healthy, "timeout: 1ms", namespace);
+  expect(service.failures("/", "")).toBe(20);
+  expect(service.ejections).toBe(ejections);
+});
+
+test("the timeout of a client's own route ejects an endpoint that hangs", () => {
+  const service = new Service(hangsAtOne, "timeout: 500ms", "default");
+  expect(service.failures("/", "")).toBeLessThanOrEqual(3);
+  expect(service.ejections).toBe(1);
+});
+
+test("a client that withholds its request body ejects no endpoint", () => {
+  const service = new Service(() => undefined, "timeout: 500ms");
+  expect(service.failures("/", "content-length: 1\r\n")).toBe(20);
+  expect(service.ejections).toBe(0);
+});
