@@ -15,9 +15,9 @@ import { OK, respondEach } from "../http/one-hop.ts";
 import { MeshFixture } from "../mesh/mesh-fixture.ts";
 import { helloFor } from "../network/client-hello-bytes.ts";
 import { keySetOf, Signer } from "../security/tokens.ts";
-import type { DecisionCase, DecisionTables } from "./decision-table.ts";
+import type { DecisionCase, DecisionTables, TokenRow } from "./decision-table.ts";
 
-const ADDRESS = "10.0.0.2";
+export const ADDRESS = "10.0.0.2";
 const PORTS = { HTTP: 8080, TCP: 7070, TLS: 8443 };
 /**
  * The default Workload, for sections that declare none. The README.md of the tables describes it.
@@ -49,13 +49,17 @@ function signerOf(name: string): Promise<Signer> {
   return found;
 }
 
-/** The resources of a section, including its Workload. */
-export async function resourcesOf(policies: string): Promise<readonly ResourceDocument[]> {
+/** The YAML of a section with its key sets and its Workload. */
+export async function completed(policies: string): Promise<string> {
   let text = policies;
   for (const [placeholder, name = ""] of policies.matchAll(/KEYS OF ([\w-]+)/g))
     text = text.replace(placeholder, `'${keySetOf(await signerOf(name))}'`);
-  if (!/^kind: Workload$/m.test(text)) text = `${WORKLOAD}---\n${text}`;
-  const { resources, problems } = readResources(text, "the table");
+  return /^kind: Workload$/m.test(text) ? text : `${WORKLOAD}---\n${text}`;
+}
+
+/** The resources of a section, including its Workload. */
+export async function resourcesOf(policies: string): Promise<readonly ResourceDocument[]> {
+  const { resources, problems } = readResources(await completed(policies), "the table");
   failIfAny(problems);
   return resources;
 }
@@ -70,6 +74,7 @@ export class DecisionHost {
   readonly #workload: ResourceDocument;
   readonly #services: NonNullable<WorkloadSpec["services"]>;
   readonly #identity: string;
+  #received = "";
 
   constructor(resources: readonly ResourceDocument[]) {
     const workload = resources.find(({ kind }) => kind === "Workload");
@@ -94,7 +99,12 @@ export class DecisionHost {
       const respond = protocol === "http" ? respondEach(OK) : () => "ok";
       this.#mesh.server.network.listen(appPort, (stream) => {
         const end = new TextEnd().attach(stream);
-        end.onText = () => end.send(respond(end, 0) ?? "");
+        let seen = 0;
+        end.onText = () => {
+          this.#received += end.text.slice(seen);
+          seen = end.text.length;
+          end.send(respond(end, 0) ?? "");
+        };
       });
     }
   }
@@ -115,11 +125,27 @@ export class DecisionHost {
   async outcomeOf(testCase: DecisionCase, tables: DecisionTables): Promise<string> {
     const [kind = "", name] = testCase.request.split(" ");
     const isRead = kind !== "TCP" && kind !== "TLS";
-    const port = Number(testCase.port) || PORTS[isRead ? "HTTP" : kind];
-    const caller = this.#dial(testCase.caller, port, isRead);
-    if (isRead) caller.send(await this.#request(testCase, tables));
-    else caller.send(kind === "TLS" ? Uint8Array.from(helloFor(name)) : "anything");
+    const [line, ...fields] = (await requestCellOf(testCase, tables)).split(/\s*;\s*/);
+    const opaque = kind === "TLS" ? Uint8Array.from(helloFor(name)) : "anything";
+    const bytes = isRead ? `${line} HTTP/1.1\r\n${fields.join("\r\n")}\r\n\r\n` : opaque;
+    const { client } = await this.send(testCase.caller, portOf(testCase), bytes, isRead);
+    if (isRead) return client.text.slice(9, 12);
+    if (client.text === "ok") return "passed";
+    return client.text === "" && client.closed !== undefined ? "refused" : "nothing";
+  }
+
+  /** Sends bytes on a new connection. Returns the client's end, and the text that the app received. */
+  async send(
+    caller: string,
+    port: number,
+    bytes: string | Uint8Array,
+    isHttp: boolean,
+  ): Promise<{ readonly client: TextEnd; readonly app: string }> {
     const { clock, server } = this.#mesh;
+    clock.wallAheadMs += Date.now() - clock.wallMs(); // Tokens have real times.
+    this.#received = "";
+    const client = this.#dial(caller, port, isHttp);
+    client.send(bytes);
     clock.pass(200);
     for (let i = 0; i < 100 && server.plane.context.pausedRequests > 0; i++) {
       await server.tokensVerified();
@@ -127,51 +153,66 @@ export class DecisionHost {
     }
     clock.pass(200);
     if (this.#mesh.bugs.length > 0) throw this.#mesh.bugs[0];
-    if (isRead) return caller.text.slice(9, 12);
-    if (caller.text === "ok") return "passed";
-    return caller.text === "" && caller.closed !== undefined ? "refused" : "nothing";
+    return { client, app: this.#received };
   }
 
   #dial(caller: string, port: number, isRead: boolean): TextEnd {
     const end = new TextEnd();
     const { server } = this.#mesh;
-    const [source = "", address = "10.0.0.9"] = caller.split(" from ");
-    if (source === "plaintext") {
+    const { identity, address } = callerOf(caller);
+    if (identity === undefined) {
       const to = { address: ADDRESS, port };
       return end.attach(server.arrive(end, { address, to }));
     }
-    const [account, namespace, trustDomain = "mesh"] = source.split("/").reverse();
     const service = this.#services.find(({ ports }) => ports.some((one) => one.port === port));
     const { name, namespace: own } = this.#workload.metadata;
     const called = { port, service: service?.name ?? "", workload: name, namespace: own };
     const mesh = {
-      identity: `spiffe://${trustDomain}/ns/${namespace}/sa/${account}`,
+      identity,
       serverName: writeServerName(called),
       alpn: isRead ? ALPN_HTTP : ALPN_OPAQUE,
       as: this.#identity,
     };
     return end.attach(server.arrive(end, { address, mesh }));
   }
+}
 
-  async #request(testCase: DecisionCase, tables: DecisionTables): Promise<string> {
-    const token = testCase.token === "-" ? "" : await this.#tokenOf(testCase.token, tables);
-    const [line = "", ...fields] = testCase.request.replaceAll("TOKEN", token).split(/\s*;\s*/);
-    if (!fields.some((field) => field.startsWith("host:"))) fields.unshift("host: server");
-    if (token !== "" && !testCase.request.includes("TOKEN"))
-      fields.push(`authorization: Bearer ${token}`);
-    return `${line} HTTP/1.1\r\n${fields.join("\r\n")}\r\n\r\n`;
-  }
+/** Parses the column `caller`. `identity` is undefined for a plaintext client. */
+export function callerOf(cell: string): { readonly identity?: string; readonly address: string } {
+  const [source = "", address = "10.0.0.9"] = cell.split(" from ");
+  if (source === "plaintext") return { address };
+  const [account, namespace, trustDomain = "mesh"] = source.split("/").reverse();
+  return { identity: `spiffe://${trustDomain}/ns/${namespace}/sa/${account}`, address };
+}
 
-  async #tokenOf(name: string, { tokens }: DecisionTables): Promise<string> {
-    const row = tokens.get(name);
-    if (row === undefined) throw new Error(`there is no token ${name}`);
-    const nowSeconds = Math.floor(this.#mesh.clock.wallMs() / 1_000);
-    const times = Object.entries(row.claims).flatMap(([claim, value]) =>
-      ["exp", "nbf", "iat"].includes(claim) && typeof value === "number"
-        ? [[claim, nowSeconds + value]]
-        : [],
-    );
-    const signer = await signerOf(row.signer);
-    return signer.sign({ ...row.claims, ...Object.fromEntries(times) });
-  }
+export function portOf({ port, request }: DecisionCase): number {
+  const [kind] = request.split(" ");
+  return Number(port) || PORTS[kind === "TCP" || kind === "TLS" ? kind : "HTTP"];
+}
+
+/** The column `request`, with a host and the signed token. */
+export async function requestCellOf(
+  testCase: DecisionCase,
+  tables: DecisionTables,
+): Promise<string> {
+  const row = tables.tokens.get(testCase.token);
+  if (row === undefined && testCase.token !== "-")
+    throw new Error(`there is no token ${testCase.token}`);
+  const token = row === undefined ? "" : await tokenOf(row);
+  const [line = "", ...fields] = testCase.request.replaceAll("TOKEN", token).split(/\s*;\s*/);
+  if (!fields.some((field) => field.startsWith("host:"))) fields.unshift("host: server");
+  if (token !== "" && !testCase.request.includes("TOKEN"))
+    fields.push(`authorization: Bearer ${token}`);
+  return [line, ...fields].join("; ");
+}
+
+export async function tokenOf(row: TokenRow): Promise<string> {
+  const nowSeconds = Math.floor(Date.now() / 1_000);
+  const times = Object.entries(row.claims).flatMap(([claim, value]) =>
+    ["exp", "nbf", "iat"].includes(claim) && typeof value === "number"
+      ? [[claim, nowSeconds + value]]
+      : [],
+  );
+  const signer = await signerOf(row.signer);
+  return signer.sign({ ...row.claims, ...Object.fromEntries(times) });
 }

@@ -7,6 +7,7 @@ import type { CatalogEndpoint, CatalogService } from "../../../agent/api/session
 import type { Problem } from "../../../agent/base/result.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 import type { TableRow } from "../base/table-sections.ts";
 import { TextEnd } from "../base/text-stream.ts";
 import { MeshFixture } from "../mesh/mesh-fixture.ts";
@@ -33,13 +34,15 @@ spec:
     - { name: v2, labels: { version: v2 } }
 `;
 
-const PORTS = [
+export const PORTS = [
   { port: 9080, name: "", protocol: "HTTP" },
   { port: 80, name: "", protocol: "HTTP" },
   { port: 7070, name: "", protocol: "TCP" },
   { port: 8443, name: "", protocol: "TLS" },
+  { port: 9090, name: "", protocol: "GRPC" },
+  { port: 9091, name: "", protocol: "GRPC-WEB" },
 ];
-const APPS = [
+export const APPS = [
   { name: "reviews-v1", service: "reviews", version: "v1" },
   { name: "reviews-v2", service: "reviews", version: "v2" },
   { name: "ratings", service: "ratings", version: "v1" },
@@ -47,7 +50,7 @@ const APPS = [
 const SERVICES = ["reviews", "ratings"];
 const APP_ADDRESS = "10.0.0.2";
 
-const vipOf = (service: string): string => `240.240.0.${SERVICES.indexOf(service) + 1}`;
+export const vipOf = (service: string): string => `240.240.0.${SERVICES.indexOf(service) + 1}`;
 const hostOf = (service: string): string => `${service}.default.mesh`;
 /** Each app has its own port range, so that a port identifies its app. */
 const appPort = (app: number, port: number): number => (app + 1) * 10_000 + (port % 10_000);
@@ -62,28 +65,50 @@ const services = SERVICES.map(
     ports: PORTS,
   }),
 );
-const endpointsOf = (service: string): CatalogEndpoint[] =>
+/** Where the apps listen. `app` is an index into APPS. */
+export interface AppPlaces {
+  readonly address: string;
+  portOf(app: number, port: number): number;
+}
+
+const endpointsOf = (service: string, places: AppPlaces): CatalogEndpoint[] =>
   APPS.flatMap((app, i) =>
     app.service === service
       ? {
-          address: APP_ADDRESS,
+          address: places.address,
           host: "",
           workload: app.name,
           namespace: "default",
           serviceAccount: "",
           labels: { version: app.version },
           weight: 1,
-          ports: PORTS.map(({ port }) => ({ port, targetPort: appPort(i, port) })),
+          ports: PORTS.map(({ port }) => ({ port, targetPort: places.portOf(i, port) })),
           hasAgent: false,
         }
       : [],
   );
 
+/** Adds the resources that all sections share. */
+export const withCallers = (yaml: string): string => `${CALLERS}---\n${yaml}`;
+
 export function rulesOf(yaml: string): readonly ResourceDocument[] {
-  const { resources, problems } = readResources(`${CALLERS}---\n${yaml}`, "the table");
+  const { resources, problems } = readResources(withCallers(yaml), "the table");
   failIfAny(problems);
   return resources;
 }
+
+export const compileRules = (resources: readonly ResourceDocument[], places: AppPlaces): Snapshot =>
+  compile({
+    epoch: 1,
+    version: 1,
+    mesh: { trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
+    host: { name: "vm", addresses: ["10.0.0.1"] },
+    resources,
+    services,
+    endpoints: new Map(SERVICES.map((name) => [hostOf(name), endpointsOf(name, places)])),
+    slots: new SlotAllocator(0, 1_000).draft(),
+    ports: new PortAllocator().draft(),
+  }).snapshot;
 
 function failIfAny(problems: readonly Problem[]): void {
   const errors = problems.filter(({ severity }) => severity === "error");
@@ -112,18 +137,7 @@ export class RouteHost {
   #startMs = 0;
 
   constructor(resources: readonly ResourceDocument[]) {
-    const { snapshot } = compile({
-      epoch: 1,
-      version: 1,
-      mesh: { trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
-      host: { name: "vm", addresses: ["10.0.0.1"] },
-      resources,
-      services,
-      endpoints: new Map(SERVICES.map((name) => [hostOf(name), endpointsOf(name)])),
-      slots: new SlotAllocator(0, 1_000).draft(),
-      ports: new PortAllocator().draft(),
-    });
-    this.#mesh.swapClient(snapshot);
+    this.#mesh.swapClient(compileRules(resources, { address: APP_ADDRESS, portOf: appPort }));
     for (const [i, { name }] of APPS.entries())
       for (const { port, protocol } of PORTS)
         this.#listen({ app: name, port }, appPort(i, port), protocol);
