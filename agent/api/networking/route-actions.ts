@@ -1,7 +1,7 @@
 // Schemas of the actions of a VirtualService's HTTP route: redirects, direct responses, rewrites,
 // retries and fault injection.
 import * as z from "zod";
-import { GRPC_STATUSES } from "../../base/grpc-status.ts";
+import { GRPC_STATUSES } from "../../base/net/grpc-status.ts";
 import { authorityText, retryOn } from "../schema/http-fields.ts";
 import {
   across,

@@ -11,8 +11,8 @@ import {
   truncate,
 } from "../../base/format/logged-call.ts";
 import { formatTime, unknownTimeSpecifier } from "../../base/format/time-format.ts";
-import { GRPC_STATUSES } from "../../base/grpc-status.ts";
 import { escapeJsonForTerminal } from "../../base/log.ts";
+import { GRPC_STATUSES } from "../../base/net/grpc-status.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { headerReader, withoutQuery } from "./call-filter.ts";
 

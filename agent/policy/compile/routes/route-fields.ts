@@ -9,7 +9,7 @@ import {
   RETRY_NEVER,
   routeClaimOf,
 } from "../../../api/schema/policy-values.ts";
-import { GRPC_STATUSES } from "../../../base/grpc-status.ts";
+import { GRPC_STATUSES } from "../../../base/net/grpc-status.ts";
 import { DEFAULT_RETRY, NO_HEADERS } from "../../default-route.ts";
 import type {
   ClaimMatch,
