@@ -14,8 +14,6 @@ export interface RequestView extends HeaderReader {
    * RequestAuthentication applies.
    */
   readonly user?: EndUser | undefined;
-  /** Names of the headers that filters added. */
-  readonly addedNames?: readonly string[] | undefined;
 }
 
 export interface HeaderReader {

@@ -253,8 +253,26 @@ export const authorizationPolicySpec = fields(
       report("is missing: a CUSTOM policy must name its ext_authz provider", "provider");
     if (action !== "CUSTOM" && provider !== undefined)
       report("is for policies of action CUSTOM only", "provider");
+    if (action === "CUSTOM") rejectTokenClauses(spec.rules ?? [], report);
   }),
 );
+
+const BEFORE_TOKENS =
+  "cannot be used in a CUSTOM policy, which runs before tokens are verified: move it to an ALLOW or DENY policy";
+
+function rejectTokenClauses(rules: readonly AuthorizationRuleSpec[], report: Report): void {
+  rules.forEach(({ from = [], when = [] }, i) => {
+    from.forEach(({ source }, j) => {
+      for (const name of ["requestPrincipals", "notRequestPrincipals"] as const)
+        if (source?.[name] !== undefined)
+          report(BEFORE_TOKENS, "rules", i, "from", j, "source", name);
+    });
+    when.forEach(({ key }, j) => {
+      if (key.startsWith("request.auth.")) report(BEFORE_TOKENS, "rules", i, "when", j, "key");
+    });
+  });
+}
+
 export type AuthorizationPolicySpec = z.infer<typeof authorizationPolicySpec>;
 export type AuthorizationRuleSpec = z.infer<typeof rule>;
 

@@ -399,7 +399,7 @@ describe("headers for the app", () => {
     const token = bearer(await sign(claims));
     await authenticate(of, token);
     const found = of.check(headOf(token), nowMs, false);
-    return found?.is === "verified" ? new TextDecoder().decode(found.outputBytes) : found?.is;
+    return found?.is === "verified" ? new TextDecoder().decode(found.output) : found?.is;
   };
 
   test("claims are written as text, lists and objects as base64, and values with line breaks are omitted", async () => {
@@ -422,8 +422,9 @@ describe("headers for the app", () => {
     expect(JSON.parse(atob(output?.slice("x-jwt: ".length).trim() ?? ""))).toMatchObject({
       sub: "alice",
     });
-    expect(await outputOf({ outputPayloadToHeader: "x-jwt" }, { a: "x".repeat(9_000) })).toBe(
-      "refused",
-    );
+    const long = { a: "x".repeat(22_000) };
+    expect(await outputOf({ outputPayloadToHeader: "x-jwt" }, long)).toStartWith("x-jwt: ");
+    const outputClaimToHeaders = ["x-a", "x-b", "x-c"].map((header) => ({ header, claim: "a" }));
+    expect(await outputOf({ outputClaimToHeaders }, long)).toBe("refused");
   });
 });

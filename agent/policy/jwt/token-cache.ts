@@ -17,11 +17,13 @@ interface Entry<T> {
   readonly owner: number;
   readonly bytes: Uint8Array;
   readonly view: DataView;
+  /** Estimated memory use in bytes. */
+  readonly size: number;
   /** The CLOCK reference bit: read since the last eviction pass. */
   isUsed: boolean;
 }
 
-/** Estimated size of an entry besides the token: its claims and output headers. */
+/** Estimated size of an entry besides the token: its claims. */
 const ENTRY_BYTES = 2_048;
 
 export class TokenCache<T> {
@@ -49,13 +51,15 @@ export class TokenCache<T> {
     return entry.value;
   }
 
-  add({ bytes, start, end, owner }: CacheKey, value: T): void {
+  /** `valueBytes`: memory that the value holds besides the token's claims. */
+  add({ bytes, start, end, owner }: CacheKey, value: T, valueBytes = 0): void {
     const own = bytes.slice(start, end);
     const hash = hashOf(own, 0, own.length, owner);
     this.#remove(hash);
     const view = new DataView(own.buffer, own.byteOffset, own.length);
-    this.#entries.set(hash, { value, owner, bytes: own, view, isUsed: false });
-    this.#bytes += own.length + ENTRY_BYTES;
+    const size = own.length + valueBytes + ENTRY_BYTES;
+    this.#entries.set(hash, { value, owner, bytes: own, view, size, isUsed: false });
+    this.#bytes += size;
     this.#shrink();
   }
 
@@ -67,7 +71,7 @@ export class TokenCache<T> {
       if (!entry.isUsed) continue;
       entry.isUsed = false;
       this.#entries.set(hash, entry);
-      this.#bytes += entry.bytes.length + ENTRY_BYTES;
+      this.#bytes += entry.size;
     }
   }
 
@@ -75,7 +79,7 @@ export class TokenCache<T> {
     const entry = this.#entries.get(hash);
     if (entry === undefined) return;
     this.#entries.delete(hash);
-    this.#bytes -= entry.bytes.length + ENTRY_BYTES;
+    this.#bytes -= entry.size;
   }
 
   /** Constant-time comparison of all bytes, 16 at a time. */

@@ -5,10 +5,10 @@ import { claimAt } from "../end-user.ts";
 import type { TokenRule } from "../jwt-rules.ts";
 import type { ParsedToken } from "./parse.ts";
 
-export type OutputField = readonly [lowerCaseName: string, value: string];
+type OutputField = readonly [lowerCaseName: string, value: string];
 
-/** The space in a head for these headers, besides the other client identity headers. */
-export const OUTPUT_BYTES_MAX = 7_000;
+/** The size of a whole head. */
+export const OUTPUT_BYTES_MAX = 60 * 1024;
 
 export function outputOf(
   { claims, payload }: ParsedToken,

@@ -5,13 +5,13 @@ import type { EndUser } from "../end-user.ts";
 import { bareAudience, type TokenRule } from "../jwt-rules.ts";
 import type { IssuerKeys, JwksCache } from "./jwks-cache.ts";
 import { type ParsedToken, readToken } from "./parse.ts";
-import { fieldBytes, OUTPUT_BYTES_MAX, type OutputField, outputOf } from "./token-output.ts";
+import { fieldBytes, OUTPUT_BYTES_MAX, outputOf } from "./token-output.ts";
 
 export interface VerifiedToken extends EndUser {
   readonly is: "verified";
   readonly rule: TokenRule;
-  readonly output: readonly OutputField[];
-  readonly outputBytes: Uint8Array;
+  /** The claim headers for the app, each line with its CRLF. */
+  readonly output: Uint8Array;
   readonly untilMs: number;
   readonly keys: IssuerKeys;
   /**
@@ -139,16 +139,14 @@ function accept(
   keys: IssuerKeys,
   removals: number,
 ): TokenResult {
-  const output = outputOf(token, rule);
-  const outputBytes = fieldBytes(output);
-  if (outputBytes.length > OUTPUT_BYTES_MAX)
+  const output = fieldBytes(outputOf(token, rule));
+  if (output.length > OUTPUT_BYTES_MAX)
     return refused("Jwt has more claims than fit into the configured headers", 431);
   return {
     is: "verified",
     claims: withSplitClaims(token, rule),
     rule,
     output,
-    outputBytes,
     untilMs: token.expiresMs + CLOCK_SKEW_MS,
     keys,
     removals,

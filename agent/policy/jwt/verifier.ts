@@ -103,7 +103,7 @@ export class JwtVerifier {
     // Tokens are ASCII. A non-ASCII one stays invalid, and is parsed again each time.
     const bytes = Uint8Array.from(text, (c) => c.charCodeAt(0));
     const key = { bytes, start: 0, end: bytes.length, owner };
-    if (result.is === "verified") this.#good.add(key, result);
+    if (result.is === "verified") this.#good.add(key, result, result.output.length);
     else this.#bad.add(key, result);
   }
 }

@@ -109,6 +109,7 @@ const NAME = /^[!#$%&'*+\-.^_`|~0-9a-z]{1,256}$/;
 // biome-ignore lint/suspicious/noControlCharactersInRegex: control bytes are what this is about
 const VALUE = /^[^\u0000-\u0008\u000a-\u001f\u007f]{0,65536}$/;
 
-/** True if a provider may set, add or remove this header. */
-export const isEditable = (name: string): boolean => NAME.test(name) && !FRAMING.has(name);
+/** True if a provider may set, add or remove this header. That also removes its other spellings. */
+export const isEditable = (name: string): boolean =>
+  NAME.test(name) && !FRAMING.has(name.replace(/[^a-z0-9]/g, "-"));
 export const isFieldValue = (value: string): boolean => VALUE.test(value);

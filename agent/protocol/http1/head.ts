@@ -20,6 +20,9 @@ export const HEAD_LIMITS: HeadLimits = {
   isConnectAllowed: false,
 };
 
+/** Bytes that an agent accepts from another agent beyond HEAD_LIMITS, for the fields that it added. */
+export const ADDED_BYTES_MAX = 8192;
+
 /** How the body is delimited, RFC 9112 6.3. */
 export type BodyKind = "none" | "length" | "chunked" | "until_close";
 
@@ -216,6 +219,15 @@ export class Head {
     this.droppedCount++;
   }
 
+  /** True if another agent accepts the head's size without its dropped fields and with `bytes` more. */
+  hasRoomFor(bytes: number): boolean {
+    const { fields, dropped } = this;
+    let excess = this.headEnd - this.start + bytes - HEAD_LIMITS.headBytesMax - ADDED_BYTES_MAX;
+    for (let i = 0; excess > 0 && i < this.fieldCount; i++)
+      if (dropped[i] === 1) excess -= (fields[i * 4 + 3] as number) - (fields[i * 4] as number);
+    return excess <= 0;
+  }
+
   undropField(index: number): void {
     if (this.dropped[index] === 0) return;
     this.dropped[index] = 0;
@@ -256,6 +268,8 @@ export class RequestHead extends Head {
    * for each request.
    */
   scheme: "http" | "https" = "http";
+  /** Holds the head once it was extended (extend.ts). It is reused for later requests. */
+  ownBytes: Uint8Array = NO_BYTES;
   readonly #lastAuthority = new LastText();
   readonly #lastTarget = new LastText();
   #target: string | undefined;

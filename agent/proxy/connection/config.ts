@@ -1,13 +1,13 @@
 // Every limit and timeout of the data path, with its default. docs/reference/limits.md lists them for operators.
 
 import { OPEN_CONNECTIONS_SLOT } from "../../base/slots.ts";
-import { HEAD_LIMITS } from "../../protocol/http1/head.ts";
+import { ADDED_BYTES_MAX, HEAD_LIMITS } from "../../protocol/http1/head.ts";
 
 /**
  * Maximum bytes that one agent may add to a head. It is more than enough for identity, ids and the
  * header operations of one route.
  */
-export const TAIL_BYTES_MAX = 8192;
+export const TAIL_BYTES_MAX = ADDED_BYTES_MAX;
 
 export interface DataPlaneConfig {
   /**

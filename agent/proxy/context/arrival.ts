@@ -67,6 +67,7 @@ export interface Inbound {
    * set by programs.
    */
   readonly isSanitizedByPeer?: boolean;
+  readonly isGatewayPort?: true;
   /** The certificate of a gateway's client, as an element of x-forwarded-client-cert. */
   readonly certificate?: string | undefined;
   /** The SNI of a gateway's client, if the agent terminated its TLS. */

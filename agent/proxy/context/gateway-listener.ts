@@ -116,5 +116,5 @@ export function inboundOf({
   const at = { workload: gateway.workload, port: gateway.at, service: undefined };
   const reached = reachedPort(gateway.at);
   const { certificate, serverName } = clientInfo?.tls ?? {};
-  return workload && { view, at, workload, reached, certificate, serverName };
+  return workload && { view, at, workload, reached, isGatewayPort: true, certificate, serverName };
 }

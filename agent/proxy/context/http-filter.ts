@@ -1,5 +1,6 @@
 // The interface between an HTTP filter and the proxy. agent/proxy/filters/chain.ts lists the
 // filters, and docs/development/adding-a-filter.md shows how to add one.
+import type { Stream } from "../../base/net/net.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import type { HeaderField } from "../../policy/routing.ts";
@@ -27,8 +28,8 @@ export interface HttpFilter<State = unknown> {
    */
   onRouted?(request: FilterRequest): void;
   /**
-   * Receives the upstream's final response head, if onRequest() called watchResponse(). Filters run
-   * in reverse order. Local replies, 1xx responses and retried responses bypass this hook.
+   * Receives the final response head or local reply, if onRequest() called watchResponse(). Filters
+   * run in reverse order. 1xx responses and retried responses bypass this hook.
    */
   onResponse?(response: FilterResponse, state: State): void;
   /**
@@ -50,11 +51,14 @@ export interface FilterRequest {
   readonly isProxied: boolean;
   /** The client's identity or network, for fair sharing of limited capacity. */
   readonly clientKey: string;
-  /** The parsed head, without mutations. */
+  /** The client's connection or HTTP/2 stream. Undefined in onTunnel(). */
+  readonly from: Stream | undefined;
+  /** The parsed head, with the mutations of earlier filters. */
   readonly head: RequestHead;
-  /** The request as the app will see it, including the mutations of earlier filters. */
+  /** The request as policies see it. */
   readonly view: RequestView;
-  readonly mutations: readonly RequestMutation[];
+  /** Headers that the agent no longer writes itself, because a mutation has set or removed them. */
+  readonly overridden: readonly string[];
   /** The pause that has just ended. A new pause must link to it as `before`. */
   readonly pause: Pause | undefined;
   /** True if the request passed this filter before a later filter paused it. Do not count it twice. */
@@ -64,8 +68,11 @@ export interface FilterRequest {
    * caller's next request.
    */
   share: Share | undefined;
-  /** Changes the request for later filters, the router and the upstream. */
-  mutate(mutation: RequestMutation): void;
+  /**
+   * Changes the request for later filters, the router and the upstream. If the head gets too large,
+   * returns the 431 that the filter must return.
+   */
+  mutate(mutation: RequestMutation): LocalReply | undefined;
   /** Subscribes `filter` to this request's response. Other requests pay nothing for the hook. */
   watchResponse<State>(filter: HttpFilter<State>, state: State): void;
   /** Records a denial for `meshctl explain`, and returns its decision id. */

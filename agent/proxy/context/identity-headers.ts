@@ -33,6 +33,23 @@ export function callerFields(
 }
 
 /**
+ * Returns the headers with which a gateway replaces its client's. The client's address is appended
+ * to its own x-forwarded-for, because apps and later hops count from the end.
+ */
+export function gatewayFields(
+  head: RequestHead,
+  { address }: Caller,
+  isBehindProxies: boolean,
+): HeaderField[] {
+  const before = head.joined("x-forwarded-for");
+  const chain = before === undefined ? address : `${before},${address}`;
+  const fields: HeaderField[] = [["x-forwarded-for", chain]];
+  if (!isBehindProxies || head.find("x-forwarded-proto") < 0)
+    fields.push(["x-forwarded-proto", head.scheme]);
+  return fields;
+}
+
+/**
  * Returns the certificate of a gateway's client, as forwarded by the gateway. Undefined if the peer
  * is not a gateway, or if its client presented none.
  */

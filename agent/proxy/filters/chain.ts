@@ -10,16 +10,17 @@ import { audit } from "./audit.ts";
 import { concurrencyLimit } from "./concurrency-limit.ts";
 import { extAuthz } from "./ext-authz/filter.ts";
 import type { FilterFactory } from "./factory.ts";
-import { jwt } from "./jwt.ts";
+import { jwt, jwtSanitizer } from "./jwt.ts";
 import { peerAuthn } from "./peer-authn.ts";
 import { rateLimit } from "./rate-limit.ts";
 import { rbac } from "./rbac.ts";
 
-/** Requests pass the filters in this order, and responses in reverse order (ADR 57). */
+/** Requests pass the filters in this order, and responses in reverse order (ADR 111). */
 export const HTTP_FILTERS: readonly FilterFactory[] = [
   peerAuthn,
-  jwt,
+  jwtSanitizer,
   extAuthz,
+  jwt,
   audit,
   rbac,
   rateLimit,

@@ -1,9 +1,10 @@
 // Runs a port's filter chain on the requests of one caller, and applies the filters' results to the
 // forwarding plan. A request that no filter pauses, mutates or watches causes no allocation here.
 import { networkOf } from "../../base/net/ip-text.ts";
+import type { Stream } from "../../base/net/net.ts";
 import { clientAddress } from "../../policy/authz/client-address.ts";
 import { matchingSteps } from "../../policy/match/matching-steps.ts";
-import type { Caller, RequestView } from "../../policy/request-view.ts";
+import { type Caller, headerReader, type RequestView } from "../../policy/request-view.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import type { Share } from "../../resilience/fair-shares.ts";
 import { deniedAt, type Inbound } from "../context/arrival.ts";
@@ -20,10 +21,23 @@ import { isGateway } from "../context/identity-headers.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Pause } from "../http/paused-request.ts";
 import { withDecision } from "../http/request/denial.ts";
-import type { FieldPlan, ForwardPlan, LocalReply } from "../http/request/traffic-plan.ts";
-import { mutatedHeader, mutatedPlan, mutatedView, withMutations } from "./mutations.ts";
+import {
+  type FieldPlan,
+  type ForwardPlan,
+  type LocalReply,
+  localReply,
+} from "../http/request/traffic-plan.ts";
+import { FAILURES } from "../upstream/failure.ts";
+import {
+  mutatedFields,
+  mutatedHeader,
+  mutateHead,
+  overriddenBy,
+  withMutations,
+  withOverrides,
+} from "./mutations.ts";
 
-const NO_MUTATIONS: readonly RequestMutation[] = [];
+const NO_NAMES: readonly string[] = [];
 
 /** Up to 80 µs, or the time to proxy a few requests. */
 const CHEAP_STEPS_MAX = 2_000;
@@ -42,7 +56,8 @@ export class FilterManager implements FilterRequest {
   readonly head: RequestHead;
   clientKey: string;
   view: RequestView;
-  mutations = NO_MUTATIONS;
+  from: Stream | undefined;
+  overridden = NO_NAMES;
   pause: Pause | undefined;
   share: Share | undefined;
   readonly #proxy: ProxyContext;
@@ -78,16 +93,18 @@ export class FilterManager implements FilterRequest {
    * Runs the chain on the thread's current request head. Returns undefined if all filters allow the
    * request; the handler must then route it and call finish().
    */
-  run(pause: Pause | undefined): LocalReply | Pause | undefined {
+  run(pause: Pause | undefined, from: Stream): LocalReply | Pause | undefined {
     const before = matchingSteps.total;
+    this.from = from;
     const result = this.#run(pause);
+    this.from = undefined;
     if (matchingSteps.total - before > CHEAP_STEPS_MAX) this.#chain.isExpensive = true;
     return result;
   }
 
   #run(pause: Pause | undefined): LocalReply | Pause | undefined {
     const { headView } = this.#proxy;
-    headView.setUser(undefined, undefined);
+    headView.user = undefined;
     this.#reset(headView, pause);
     if (this.isProxied) this.#identifyClient();
     if (pause !== undefined) return this.#resume();
@@ -111,14 +128,22 @@ export class FilterManager implements FilterRequest {
 
   #stop(result: LocalReply | Pause, position: number): LocalReply | Pause {
     if (result.is === "paused") pausedAt.set(result, position);
+    const stopped = this.#watched(result);
     this.#reset(this.#proxy.headView, undefined);
-    return result;
+    return stopped;
+  }
+
+  #watched(result: LocalReply | Pause): LocalReply | Pause {
+    const watchers = this.#watchers;
+    return watchers === undefined || result.is === "paused"
+      ? result
+      : watchedReply(result, watchers);
   }
 
   #reset(view: RequestView, pause: Pause | undefined): void {
     this.view = view;
     this.pause = pause;
-    this.mutations = NO_MUTATIONS;
+    this.overridden = NO_NAMES;
     this.#watchers = undefined;
   }
 
@@ -131,17 +156,18 @@ export class FilterManager implements FilterRequest {
   /** Takes the routing result of an allowed request, and returns it with the filters' changes. */
   finish(routed: ForwardPlan | LocalReply | Pause): ForwardPlan | LocalReply | Pause {
     const { afterRouting } = this.#chain;
-    for (let i = 0; i < afterRouting.length; i++) afterRouting[i]?.onRouted?.(this);
-    const result = routed.is === "forward" ? this.#planFrom(routed) : routed;
+    if (routed.is !== "paused")
+      for (let i = 0; i < afterRouting.length; i++) afterRouting[i]?.onRouted?.(this);
+    const result = routed.is === "forward" ? this.#planFrom(routed) : this.#watched(routed);
     // A pause can hold a buffered body, which must not stay alive until the next request.
     if (this.pause !== undefined) this.#reset(this.#proxy.headView, undefined);
     return result;
   }
 
   #planFrom(routed: ForwardPlan): ForwardPlan {
-    const { share, mutations } = this;
+    const { share, overridden } = this;
     let plan = routed.share === share ? routed : { ...routed, share };
-    if (mutations !== NO_MUTATIONS) plan = mutatedPlan(plan, mutations, this.head);
+    if (overridden !== NO_NAMES) plan = withOverrides(plan, overridden, this.head);
     return this.#watchers === undefined ? plan : watchedPlan(plan, this.#watchers);
   }
 
@@ -166,9 +192,10 @@ export class FilterManager implements FilterRequest {
     return false;
   }
 
-  mutate(mutation: RequestMutation): void {
-    this.mutations = [...this.mutations, mutation];
-    this.view = mutatedView(this.#proxy.headView, this.mutations);
+  mutate(mutation: RequestMutation): LocalReply | undefined {
+    const names = overriddenBy(mutation);
+    if (names.length > 0) this.overridden = [...new Set([...this.overridden, ...names])];
+    return mutateHead(this.head, mutation) ? undefined : localReply(FAILURES.head_too_long);
   }
 
   watchResponse<State>(filter: HttpFilter<State>, state: State): void {
@@ -188,15 +215,33 @@ export class FilterManager implements FilterRequest {
 }
 
 function watchedPlan(plan: ForwardPlan, watchers: readonly ResponseWatcher[]): ForwardPlan {
-  const filterResponse = (head: ResponseHead, fields: FieldPlan): FieldPlan => {
-    const mutations: HeaderMutation[] = [];
-    const response: FilterResponse = {
-      status: head.status,
-      header: (name) => mutatedHeader(name, head.joined(name), mutations),
-      mutate: (mutation) => void mutations.push(mutation),
-    };
-    for (const watcher of watchers) watcher(response);
-    return withMutations(fields, mutations);
+  const filterResponse = (head: ResponseHead, fields: FieldPlan): FieldPlan =>
+    withMutations(
+      fields,
+      mutationsBy(watchers, head.status, (name) => head.joined(name)),
+    );
+  return { ...plan, filterResponse, filterReply: (reply) => watchedReply(reply, watchers) };
+}
+
+function watchedReply(reply: LocalReply, watchers: readonly ResponseWatcher[]): LocalReply {
+  const mutations = mutationsBy(watchers, reply.status, headerReader(reply.fields).header);
+  return {
+    ...reply,
+    fields: mutations.reduce((seen, one) => mutatedFields(seen, one), reply.fields),
   };
-  return { ...plan, filterResponse };
+}
+
+function mutationsBy(
+  watchers: readonly ResponseWatcher[],
+  status: number,
+  header: FilterResponse["header"],
+): readonly HeaderMutation[] {
+  const mutations: HeaderMutation[] = [];
+  const response: FilterResponse = {
+    status,
+    header: (name) => mutatedHeader(name, header(name), mutations),
+    mutate: (mutation) => void mutations.push(mutation),
+  };
+  for (const watcher of watchers) watcher(response);
+  return mutations;
 }

@@ -5,18 +5,19 @@ import type { ReachedPort } from "../../policy/authz/attributes.ts";
 import { Authenticator, TokenWait } from "../../policy/jwt/authenticate.ts";
 import { JwksCache, type JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import { isPreflight } from "../../policy/jwt/token-locations.ts";
-import type { RefusedToken, VerifiedToken } from "../../policy/jwt/validate.ts";
+import type { RefusedToken } from "../../policy/jwt/validate.ts";
 import { JwtVerifier } from "../../policy/jwt/verifier.ts";
 import type { TokenRule } from "../../policy/jwt-rules.ts";
 import { isInScope } from "../../policy/policy-scope.ts";
 import { forbidTrailer } from "../../protocol/http1/body.ts";
+import { appendFields } from "../../protocol/http1/extend.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { cutQuery, dropLookAlikes, foldedName } from "../../protocol/http1/strip.ts";
 import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Pause } from "../http/paused-request.ts";
 import { hideParam } from "../http/request/access-record.ts";
-import type { AddedFields, HeadView } from "../http/request/head-view.ts";
+import type { HeadView } from "../http/request/head-view.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 import { type FilterFactory, perThread } from "./factory.ts";
@@ -32,6 +33,21 @@ export const jwt: FilterFactory = {
   onSnapshot({ workloads }, proxy) {
     const rules = workloads.flatMap(({ tokenRules }) => (tokenRules ? [tokenRules] : []));
     jwtAuthenticators(proxy).update(rules);
+  },
+};
+
+/**
+ * Drops the client's copies of claim headers before ext_authz, whose rules and providers would
+ * otherwise take them for verified.
+ */
+export const jwtSanitizer: FilterFactory = {
+  create({ tokenRules, authorization }, _port, proxy) {
+    const all = jwtAuthenticators(proxy).of(tokenRules);
+    if (all === undefined || authorization.extAuthz === undefined) return undefined;
+    return {
+      onRequest: ({ inbound, head }) =>
+        void all.for(inbound.reached, head.authority)?.sanitize(head),
+    };
   },
 };
 
@@ -61,13 +77,6 @@ class JwtFilter implements HttpFilter {
   onRouted({ head }: FilterRequest): void {
     this.#current?.stripTokens(head, this.#proxy.deps.clock.wallMs());
   }
-}
-
-/** Returns the request's path and query without the tokens that this filter will remove. */
-export function targetWithoutTokens({ inbound, head }: FilterRequest, proxy: ProxyContext): string {
-  const all = jwtAuthenticators(proxy).of(inbound.workload.tokenRules);
-  const current = all?.for(inbound.reached, head.authority);
-  return current?.targetWithoutTokens(head, proxy.deps.clock.wallMs()) ?? head.target;
 }
 
 /** Applies one set of JWT rules. */
@@ -138,16 +147,21 @@ export class JwtAuthenticator {
     caller: string,
   ): RefusedToken | LocalReply | Pause | undefined {
     const { head } = view;
-    for (const name of this.#own) dropLookAlikes(head, name);
-    for (const [folded, name] of this.#tokenHeaders) dropLookAlikes(head, folded, name);
+    this.sanitize(head);
     if (isPreflight(head)) return undefined;
     const found = this.#authenticator.check(head, wallMs, pause instanceof TokenWait, caller);
     if (found === undefined) return undefined;
     if (found.is === "too_many") return localReply(FAILURES.too_many_paused);
     if (found.is === "paused") return Object.assign(found, { before: pause });
     if (found.is !== "verified") return found;
-    view.setUser(found, addedBy(found));
-    return undefined;
+    view.user = found;
+    return appendFields(head, found.output) ? undefined : localReply(FAILURES.head_too_long);
+  }
+
+  /** Drops the headers that only a verified token may fill, and look-alikes of token headers. */
+  sanitize(head: RequestHead): void {
+    for (const name of this.#own) dropLookAlikes(head, name);
+    for (const [folded, name] of this.#tokenHeaders) dropLookAlikes(head, folded, name);
   }
 
   /**
@@ -161,19 +175,8 @@ export class JwtAuthenticator {
     );
     const found = this.#reader.check(view.head, wallMs, pause instanceof TokenWait);
     if (found?.is === "paused") return found;
-    if (found?.is === "verified") view.setUser(found, undefined);
+    if (found?.is === "verified") view.user = found;
     return undefined;
-  }
-
-  /** Returns the path and query without the tokens that stripTokens() will remove. */
-  targetWithoutTokens(head: RequestHead, wallMs: number): string {
-    const tokens = this.#authenticator.paramsToCut(head, wallMs);
-    if (tokens.length === 0) return head.target;
-    const query = tokens.reduce((rest, { start, end }) => {
-      const kept = start === 0 && end + 1 < rest.length ? 1 : 0; // the question mark
-      return rest.slice(0, start + kept) + rest.slice(end + 1 + kept);
-    }, `?${head.query}`);
-    return head.path + query;
   }
 
   /** Removes tokens from the query, in place. Call it only once the request is admitted. */
@@ -181,19 +184,6 @@ export class JwtAuthenticator {
     for (const { start, end } of this.#authenticator.paramsToCut(head, wallMs))
       cutQuery(head, head.queryStart + start, head.queryStart + end);
   }
-}
-
-/** Cached per token. */
-const added = new WeakMap<VerifiedToken, AddedFields>();
-
-function addedBy(token: VerifiedToken): AddedFields | undefined {
-  if (token.output.length === 0) return undefined;
-  let found = added.get(token);
-  if (found === undefined) {
-    found = { fields: token.output, bytes: token.outputBytes };
-    added.set(token, found);
-  }
-  return found;
 }
 
 /** Builds the 401 or 403 reply of RFC 6750 3, in Envoy's format. */

@@ -1,14 +1,52 @@
 // Applies the header and query mutations of filters to a request and to its response. Each mutation
 // works on the result of the earlier ones.
-import { concat } from "../../base/bytes.ts";
+import { bytesOf, concat } from "../../base/bytes.ts";
 import { fieldBytes } from "../../policy/jwt/token-output.ts";
-import type { RequestView } from "../../policy/request-view.ts";
 import type { HeaderField } from "../../policy/routing.ts";
+import { appendFields, replaceQuery } from "../../protocol/http1/extend.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { dropLookAlikes, foldedName } from "../../protocol/http1/strip.ts";
-import type { RequestMutation } from "../context/http-filter.ts";
+import type { HeaderMutation, RequestMutation } from "../context/http-filter.ts";
 import type { FieldPlan, ForwardPlan } from "../http/request/traffic-plan.ts";
 import { editQuery } from "./query.ts";
+
+/** Applies a mutation to the head. Returns false if the head gets too large. */
+export function mutateHead(head: RequestHead, mutation: RequestMutation): boolean {
+  for (const name of replacedBy(mutation)) dropLookAlikes(head, foldedName(name));
+  const fields = mutatedFields([], mutation, (name) => head.find(name) >= 0);
+  // Policies must see a value as the app's parser reads it.
+  const lines = fieldBytes(fields.map(([name, value]) => [name, withoutBlanks(value)]));
+  if (!appendFields(head, lines)) return false;
+  if (mutation.query === undefined || head.targetForm !== "origin") return true;
+  const query = head.target.slice(head.path.length);
+  return replaceQuery(head, bytesOf(editQuery(query, mutation.query)));
+}
+
+const withoutBlanks = (value: string): string => value.replace(/^[ \t]+|(?<![ \t])[ \t]+$/g, "");
+
+const replacedBy = ({ set = [], remove = [] }: HeaderMutation): string[] => [
+  ...remove,
+  ...set.map(([name]) => name),
+];
+
+/** Headers that the agent adds or extends when it forwards a request, after all filters. */
+const WRITTEN_LAST = ["x-forwarded-for", "x-forwarded-proto", "x-request-id"];
+
+export const overriddenBy = (mutation: HeaderMutation): string[] =>
+  replacedBy(mutation).filter((name) => WRITTEN_LAST.includes(name));
+
+/** Makes the plan forward these headers as the filters left them, unless the route replaces them. */
+export function withOverrides(
+  plan: ForwardPlan,
+  overridden: readonly string[],
+  head: RequestHead,
+): ForwardPlan {
+  const { drops, tail } = plan.request;
+  const names = overridden.filter((name) => !drops.includes(name));
+  const fields = names.flatMap((name) => head.values(name).map((value) => [name, value] as const));
+  const request = { drops: [...drops, ...names], tail: concat([fieldBytes(fields), tail]) };
+  return { ...plan, request };
+}
 
 /**
  * CGI, WSGI and PHP treat `x_user` as `x-user`, so replacing or removing a header covers all such
@@ -39,38 +77,14 @@ export function mutatedFields(
   return without([...there, ...appended], remove);
 }
 
-export function mutatedPlan(
-  plan: ForwardPlan,
-  mutations: readonly RequestMutation[],
-  head: RequestHead,
-): ForwardPlan {
-  const request = withMutations(plan.request, mutations, head);
-  const target = mutatedTarget(head.target, mutations);
-  const rewrite = target === head.target ? plan.rewrite : { ...plan.rewrite, target };
-  return request === plan.request && rewrite === plan.rewrite
-    ? plan
-    : { ...plan, request, rewrite, changed: (seen) => mutatedView(seen, mutations) };
-}
-
-/** `head` is given for a request. Other spellings of its replaced headers are dropped in place. */
-export function withMutations(
-  plan: FieldPlan,
-  mutations: readonly RequestMutation[],
-  head?: RequestHead,
-): FieldPlan {
-  const drops = new Set<string>();
-  let lines: readonly HeaderField[] = [];
-  for (const one of mutations) {
-    const { remove = [], set = [] } = one;
-    for (const name of [...remove, ...set.map(([name]) => name)]) drops.add(name);
-    lines = mutatedFields(
-      lines,
-      one,
-      (name) => !drops.has(name) && head !== undefined && head.find(name) >= 0,
-    );
-  }
-  if (drops.size + lines.length === 0) return plan;
-  if (head !== undefined) for (const name of drops) dropLookAlikes(head, foldedName(name));
+/** Returns a response's edits, followed by the mutations. */
+export function withMutations(plan: FieldPlan, mutations: readonly HeaderMutation[]): FieldPlan {
+  const drops = mutations.flatMap(replacedBy);
+  const lines = mutations.reduce<readonly HeaderField[]>(
+    (seen, one) => mutatedFields(seen, one),
+    [],
+  );
+  if (drops.length + lines.length === 0) return plan;
   return {
     ...plan,
     drops: [...plan.drops, ...drops],
@@ -78,75 +92,14 @@ export function withMutations(
   };
 }
 
-/**
- * Returns the request as the app will see it, so that a client cannot forge values that a filter
- * sets.
- */
-export function mutatedView(
-  request: RequestView,
-  mutations: readonly RequestMutation[],
-): RequestView {
-  return mutations.length === 0 ? request : new MutatedView(request, mutations);
-}
-
-class MutatedView implements RequestView {
-  readonly method: string;
-  readonly path: string;
-  readonly authority: string;
-  readonly scheme: string;
-  readonly addedNames: readonly string[];
-  readonly #request: RequestView;
-  readonly #mutations: readonly RequestMutation[];
-
-  constructor(request: RequestView, mutations: readonly RequestMutation[]) {
-    this.#request = request;
-    this.#mutations = mutations;
-    this.method = request.method;
-    this.path = mutatedTarget(request.path, mutations);
-    this.authority = request.authority;
-    this.scheme = request.scheme;
-    this.addedNames = mutations.flatMap(({ set = [], add = [] }) =>
-      [...set, ...add].map(([name]) => name),
-    );
-  }
-
-  /** Not copied, because the JWT filter may run after the filter that mutated the request. */
-  get user(): RequestView["user"] {
-    return this.#request.user;
-  }
-
-  header(name: string): string | undefined {
-    return mutatedHeader(name, this.#request.header(name), this.#mutations);
-  }
-
-  headerValues(name: string): readonly string[] {
-    return mutatedValues(name, this.#request.headerValues(name), this.#mutations);
-  }
-}
-
-/** Returns a header's joined values after the mutations. Undefined means absent. */
+/** Returns a response header's joined values after the mutations. Undefined means absent. */
 export function mutatedHeader(
   name: string,
   value: string | undefined,
-  mutations: readonly RequestMutation[],
+  mutations: readonly HeaderMutation[],
 ): string | undefined {
-  const values = mutatedValues(name, value === undefined ? [] : [value], mutations);
+  const before: readonly HeaderField[] = value === undefined ? [] : [[name, value]];
+  const fields = mutations.reduce((seen, one) => mutatedFields(seen, one), before);
+  const values = fields.filter(([one]) => one === name).map(([, one]) => one);
   return values.length === 0 ? undefined : values.join(",");
 }
-
-function mutatedValues(
-  name: string,
-  values: readonly string[],
-  mutations: readonly RequestMutation[],
-): readonly string[] {
-  const before: readonly HeaderField[] = values.map((value) => [name, value]);
-  const fields = mutations.reduce((seen, one) => mutatedFields(seen, one), before);
-  return fields.filter(([one]) => one === name).map(([, value]) => value);
-}
-
-/** Returns the path and query after the mutations. */
-export const mutatedTarget = (target: string, mutations: readonly RequestMutation[]): string =>
-  mutations.reduce(
-    (seen, { query }) => (query === undefined ? seen : editQuery(seen, query)),
-    target,
-  );

@@ -23,7 +23,7 @@ import {
   inboundOf,
   refreshGatewayListener,
 } from "../context/gateway-listener.ts";
-import { CLIENT_CERTIFICATE, fitCertificate } from "../context/identity-headers.ts";
+import { CLIENT_CERTIFICATE, fitCertificate, gatewayFields } from "../context/identity-headers.ts";
 import type { MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
@@ -126,10 +126,9 @@ export class GatewayHandler implements RequestHandler {
     head.scheme = this.#schemeOf(head);
     head.drop(SCHEME_NAME); // fieldsFor() sets it again
     if (this.#caller.identity === undefined) dropForged(head);
-    const stopped = filters.run(pause);
+    const stopped = filters.run(pause, from);
     this.client = filters.client;
     if (stopped !== undefined) return stopped;
-    routing.request = filters.view;
     return filters.finish(routing.route(head, pause, from));
   }
 
@@ -149,17 +148,13 @@ export class GatewayHandler implements RequestHandler {
     return this.#listener?.gateway.at.trustedProxies !== undefined;
   }
 
-  /**
-   * Builds the forwarding headers. The client's address is appended to its own x-forwarded-for,
-   * because apps and later hops count from the end.
-   */
+  /** Builds the forwarding headers. */
   fieldsFor(head: RequestHead, plan: ForwardPlan): Uint8Array {
     const { certificate } = this.#listener?.clientInfo.tls ?? {};
     const isUsual =
       plan.request.drops.length === 0 &&
       certificate === undefined &&
       !this.#isBehindProxies &&
-      this.#proxy.headView.added === undefined &&
       head.find("x-forwarded-for") < 0;
     if (!isUsual) return this.#fieldsOf(head, plan, certificate);
     head.drop("x-forwarded-proto");
@@ -170,22 +165,14 @@ export class GatewayHandler implements RequestHandler {
 
   #fieldsOf(head: RequestHead, plan: ForwardPlan, certificate: string | undefined): Uint8Array {
     const { drops, tail } = plan.request;
-    const before = head.joined("x-forwarded-for");
-    if (before !== undefined) head.drop("x-forwarded-for");
-    const from = before === undefined ? "" : `${before},`;
-    const fields: HeaderField[] = [["x-forwarded-for", `${from}${this.#caller.address}`]];
+    const fields = gatewayFields(head, this.#caller, this.#isBehindProxies);
+    for (const [name] of fields) head.drop(name);
     if (head.scheme === "https" && takesScheme(plan)) fields.push([SCHEME_NAME, "https"]);
-    if (!this.#isBehindProxies || head.find("x-forwarded-proto") < 0) {
-      head.drop("x-forwarded-proto");
-      fields.push(["x-forwarded-proto", head.scheme]);
-    }
-    const { added } = this.#proxy.headView;
     if (certificate !== undefined) {
-      const others = from.length + tail.length + (added?.bytes.length ?? 0);
+      const others = fields.reduce((sum, [, value]) => sum + value.length, tail.length);
       fields.push([CLIENT_CERTIFICATE, fitCertificate(certificate, others)]);
     }
-    const all = added === undefined ? fields : [...fields, ...added.fields];
-    return fieldBytes(drops.length === 0 ? all : all.filter(([name]) => !drops.includes(name)));
+    return fieldBytes(fields.filter(([name]) => !drops.includes(name)));
   }
 
   /**
@@ -264,8 +251,7 @@ const HTTPS: HttpRoute = {
 
 /** Routes by the request's Host. */
 class GatewayRouting extends RouteSteps {
-  /** The current request, after the filters' mutations. */
-  request: RequestView;
+  readonly request: RequestView;
   readonly #caller: Caller;
   readonly #hosts: ReturnType<typeof virtualHostsOf>;
   readonly #listener: GatewayListener;

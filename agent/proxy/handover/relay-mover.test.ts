@@ -22,7 +22,7 @@ import {
   writeControl,
   writeResume,
 } from "../../protocol/mesh/tcp/control-frame.ts";
-import { mutatedView } from "../filters/mutations.ts";
+import { mutateHead } from "../filters/mutations.ts";
 import { HeadView, storedView, viewOf } from "../http/request/head-view.ts";
 
 const RESET = { is: "failed", code: "ECONNRESET" } as const;
@@ -422,9 +422,8 @@ test("a header that ext_authz removed from a tunnel's request is still absent af
     "GET / HTTP/1.1\r\nhost: server\r\nx-role: a\r\nx-team: a\r\nx-team: b\r\n\r\n",
   );
   readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS);
-  const view = storedView(new HeadView(head), (seen) =>
-    mutatedView(seen, [{ remove: ["x-role"] }]),
-  );
+  mutateHead(head, { remove: ["x-role"] });
+  const view = storedView(new HeadView(head));
   const moved = viewOf(JSON.parse(JSON.stringify(view.facts())));
   expect([moved.header("x-role"), moved.headerValues("x-team")]).toStrictEqual([
     undefined,

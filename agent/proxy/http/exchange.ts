@@ -248,8 +248,8 @@ export class Exchange implements Due, UpstreamListener {
     limit: number,
   ): void {
     const { sender, headView } = this.#context;
-    this.upgrade = head.isUpgrade ? storedView(headView, plan.changed) : undefined;
-    const room = headEnd === end ? limit : 0;
+    this.upgrade = head.isUpgrade ? storedView(headView) : undefined;
+    const room = headEnd === end && head.bytes === bytes ? limit : 0; // a filter may have moved it
     const { web } = this.grpc;
     const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
     const until = web?.isText === true ? headEnd : stop; // its body is re-encoded
@@ -534,7 +534,8 @@ export class Exchange implements Due, UpstreamListener {
     this.flags = isSpent ? withRetriesExhausted(failure.flag) : failure.flag;
     this.details = failure.details;
     const edits = finishEdits(this.plan?.responseEdits ?? [], this.#responseInfo(failure.status));
-    this.#sendReply(localReply(failure, fieldsOf(edits)));
+    const reply = localReply(failure, fieldsOf(edits));
+    this.#sendReply(this.plan?.filterReply?.(reply) ?? reply);
     this.#finish();
     this.connection.responseDone();
   }

@@ -185,6 +185,7 @@ export class HttpConnection
       if (stop < 0) return end;
     }
     this.#state = body.isDone ? "responding" : "body";
+    const { start } = head; // a filter may move the head
     const decision = this.#decisionFor(head, exchange);
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
@@ -193,7 +194,8 @@ export class HttpConnection
       this.#refuseClient(exchange, head);
     else if (decision.is === "local_reply") exchange.reply(decision, head);
     else if (decision.is === "paused") {
-      if (this.#wait(decision, exchange, head, headEnd, end)) return end;
+      const received = bytes.subarray(start, end);
+      if (this.#wait(decision, exchange, head, received, headEnd - start)) return end;
       exchange.reply(localReply(overflowOf(decision)), head);
     } else if (decision.cluster === undefined)
       exchange.reply(localReply(FAILURES.no_cluster), head);
@@ -231,8 +233,8 @@ export class HttpConnection
     decision: Pause,
     exchange: Exchange,
     head: RequestHead,
+    received: Uint8Array,
     headEnd: number,
-    end: number,
   ): boolean {
     const { context } = this;
     const caller = `${context.open.callerOf(this)?.key}`;
@@ -245,12 +247,12 @@ export class HttpConnection
       { caller, namespace },
       () => this.runProtected(() => this.#decide(request)),
     );
-    request.add(head.bytes, head.start, end);
+    request.add(received, 0, received.length);
     this.#requests--;
     this.#buffered = request;
     this.#state = "paused";
     this.#giveExchangeBack();
-    request.takesBody = request.deliverBody(head.bytes, headEnd, end) === false;
+    request.takesBody = request.deliverBody(received, headEnd, received.length) === false;
     if (!request.takesBody) this.#pause();
     request.wait();
     if (request.takesBody && head.expectsContinue && !sendContinue(this.#stream)) this.breakOff();

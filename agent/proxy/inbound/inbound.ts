@@ -1,6 +1,5 @@
 // The inbound path: terminates TLS if configured, detects the protocol, and serves HTTP requests to
 // a local workload's app.
-import { concat } from "../../base/bytes.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import { fieldBytes } from "../../policy/jwt/token-output.ts";
@@ -152,12 +151,12 @@ class InboundHandler implements RequestHandler {
     }
     if (this.#caller.identity === undefined)
       this.#proxy.context.traceGate?.limit(this.tracing, this.#inbound.workload.identity, head);
-    const stopped = this.#filters.run(pause);
-    if (stopped !== undefined) return stopped;
     if (this.#inbound.at.port.endsTls !== undefined) {
       head.scheme = "https";
       head.drop("x-forwarded-proto"); // fieldsFor() sets it again
     }
+    const stopped = this.#filters.run(pause, from);
+    if (stopped !== undefined) return stopped;
     const { share } = this.#filters;
     if (this.#plan.cluster?.isStale === true) this.#plan = this.#buildPlan();
     // Stored, so that the caller's further requests need no copy of the plan.
@@ -177,24 +176,14 @@ class InboundHandler implements RequestHandler {
   fieldsFor(head: RequestHead, { request: { drops, tail } }: ForwardPlan): Uint8Array {
     const { own, forwarded } = this.#fields;
     const isForwarded = own.length > 0 && head.find("x-forwarded-for") >= 0;
-    const { added } = this.#proxy.headView;
     const client = clientOf(this.#inbound, this.#caller, head);
     if (drops.length > 0 || client !== undefined) {
-      const others = own.length + (added?.bytes.length ?? 0) + tail.length;
-      // Slow path: a filter mutated the request, or a gateway sent it.
-      const fields = [
-        ...callerFields(
-          this.#inbound,
-          this.#caller,
-          isForwarded,
-          client && fitCertificate(client, others),
-        ),
-        ...(added?.fields ?? []),
-      ];
+      // Slow path: a filter replaced one of these headers, or a gateway sent the request.
+      const certificate = client && fitCertificate(client, own.length + tail.length);
+      const fields = callerFields(this.#inbound, this.#caller, isForwarded, certificate);
       return fieldBytes(fields.filter(([name]) => !drops.includes(name)));
     }
-    const fields = isForwarded ? forwarded : own;
-    return added === undefined ? fields : concat([fields, added.bytes]);
+    return isForwarded ? forwarded : own;
   }
 
   get tracing(): Tracing | undefined {

@@ -16,7 +16,7 @@ import { writeCheckRequest } from "../../../protocol/ext-authz/check-request.ts"
 import { readCheckResponse } from "../../../protocol/ext-authz/check-response.ts";
 import { httpCheckOf, readHttpResult } from "../../../protocol/ext-authz/http-check.ts";
 import { messageIn, type Reply, readReply } from "../../../protocol/ext-authz/reply.ts";
-import type { ResponseHead } from "../../../protocol/http1/head.ts";
+import { HEAD_LIMITS, type ResponseHead } from "../../../protocol/http1/head.ts";
 import type { Pause } from "../../http/paused-request.ts";
 import { ProviderCall, type ProviderCallDeps } from "./call.ts";
 
@@ -32,10 +32,8 @@ const HEAD_TOO_LONG = {
   fields: [],
   body: "request head is too long",
 } as const;
-/**
- * Limit on headers added by providers. They get most of the room that one agent may add to a head.
- */
-const EDIT_BYTES_MAX = 6_144;
+/** Limit on the headers that all providers together add to a request, or to its response. */
+const EDIT_BYTES_MAX = HEAD_LIMITS.headBytesMax;
 /** Worst case: a byte that is not valid UTF-8 becomes a three-byte replacement character. */
 const BODY_GROWS_BY = 3;
 const PREFIX_BYTES = 5;
@@ -256,19 +254,16 @@ export function wasChecked(
 }
 
 /**
- * Returns the responses of the providers that have allowed the request so far, in check order. With
- * `behind`, includes only providers whose names sort before it. Each provider sees the request with
- * the mutations of the earlier ones.
+ * Returns the responses of the providers that have allowed the request so far, by provider name and
+ * in check order.
  */
-export function allowedIn(pause: Pause | undefined, behind?: string): readonly Allowed[] {
+export function allowedIn(pause: Pause | undefined): Map<string, Allowed> {
   const check = lastCheckIn(pause);
-  if (check === undefined) return [];
+  if (check === undefined) return new Map();
   const { result, provider, before } = check;
-  const earlier = allowedIn(before, behind);
-  const isMeant = behind === undefined || provider.name < behind;
-  return isMeant && result.ok && result.value.is === "allowed"
-    ? [...earlier, result.value]
-    : earlier;
+  const earlier = allowedIn(before);
+  const isAllowed = result.ok && result.value.is === "allowed";
+  return isAllowed ? earlier.set(provider.name, result.value) : earlier;
 }
 
 export class ExtAuthzCheck implements Pause {
@@ -357,7 +352,8 @@ export class ExtAuthzCheck implements Pause {
         ? readHttpResult(reply.value, this.provider)
         : this.#readMessage(reply.value);
     if (!result.ok || result.value.is === "denied") return result;
-    if (editBytes([...allowedIn(this.before), result.value]) <= EDIT_BYTES_MAX) return result;
+    if (editBytes([...allowedIn(this.before).values(), result.value]) <= EDIT_BYTES_MAX)
+      return result;
     this.isUnenforceable = true;
     return err(`adds more than ${EDIT_BYTES_MAX} bytes of headers`);
   }

@@ -8,8 +8,13 @@ import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
 import type { HeaderField } from "../../../policy/routing.ts";
 import { type Field, fieldsOf } from "../../../protocol/ext-authz/check.ts";
 import { traceFieldsOf } from "../../../protocol/trace-headers.ts";
-import type { FilterRequest, HttpFilter, RequestMutation } from "../../context/http-filter.ts";
-import { CLIENT_CERTIFICATE, callerFields, clientOf } from "../../context/identity-headers.ts";
+import type { FilterRequest, HttpFilter } from "../../context/http-filter.ts";
+import {
+  CLIENT_CERTIFICATE,
+  callerFields,
+  clientOf,
+  gatewayFields,
+} from "../../context/identity-headers.ts";
 import { connectorToProvider } from "../../context/provider-calls.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
 import type { Pause } from "../../http/paused-request.ts";
@@ -17,8 +22,6 @@ import { DECISION_FIELD } from "../../http/request/denial.ts";
 import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
 import { FAILURES } from "../../upstream/failure.ts";
 import { type FilterFactory, perThread } from "../factory.ts";
-import { targetWithoutTokens } from "../jwt.ts";
-import { mutatedFields, mutatedTarget, mutatedView } from "../mutations.ts";
 import { BufferedBody, bodyFor } from "./body.ts";
 import {
   type Allowed,
@@ -30,19 +33,30 @@ import {
 } from "./client.ts";
 
 /** Applies the mutations of the providers that have allowed the request. */
-const APPLY_MUTATIONS: HttpFilter<readonly Allowed[]> = {
-  onRequest(request) {
-    if (request.pause === undefined) return undefined;
-    const results = allowedIn(request.pause);
-    for (const result of results) request.mutate(mutationOf(result));
-    if (results.some(mutatesResponse)) request.watchResponse(APPLY_MUTATIONS, results);
-    return undefined;
-  },
-  onResponse(response, results) {
-    // A response passes the providers in reverse order.
-    for (const result of results.toReversed()) response.mutate(result.response);
-  },
+const APPLY_MUTATIONS: HttpFilter<Allowed> = {
+  onRequest: (request) => request.pause && applyMutations(request, allowedIn(request.pause)),
+  onResponse: (response, allowed) => response.mutate(allowed.response),
 };
+
+/**
+ * Applies the responses in `pending`, and removes them from it. With `before`, only those of
+ * providers whose names sort before it.
+ */
+function applyMutations(
+  request: FilterRequest,
+  pending: Map<string, Allowed>,
+  before?: string,
+): LocalReply | undefined {
+  for (const [name, allowed] of pending) {
+    if (before !== undefined && name >= before) continue;
+    pending.delete(name);
+    const { append, query } = allowed;
+    const tooLarge = request.mutate({ ...allowed.request, append, query });
+    if (tooLarge !== undefined) return tooLarge;
+    if (mutatesResponse(allowed)) request.watchResponse(APPLY_MUTATIONS, allowed);
+  }
+  return undefined;
+}
 
 export const extAuthz: FilterFactory = {
   create: ({ authorization: { extAuthz: rules } }, _port, proxy) =>
@@ -79,11 +93,7 @@ class ExtAuthzFilter implements HttpFilter {
   }
 
   onRequest(request: FilterRequest): LocalReply | Pause | undefined {
-    return (
-      this.#evaluateLastCheck(request) ??
-      this.#nextCheck(request) ??
-      APPLY_MUTATIONS.onRequest(request)
-    );
+    return this.#evaluateLastCheck(request) ?? this.#nextCheck(request);
   }
 
   /** Returns undefined if the provider allowed the request, or failed and is set to fail open. */
@@ -107,35 +117,30 @@ class ExtAuthzFilter implements HttpFilter {
     return { ...denied, fields: [...fields, [DECISION_FIELD, decision]] };
   }
 
-  /** Returns undefined if no further provider must be consulted. */
+  /** Returns undefined if no further provider must be consulted, after applying all mutations. */
   #nextCheck(request: FilterRequest): LocalReply | Pause | undefined {
-    const { caller, pause } = request;
+    const { caller, pause, view } = request;
     const { reached: destination, serverName } = request.inbound;
+    const pending = pause && allowedIn(pause);
     for (const rules of this.#rules) {
       const { provider } = rules;
       if (wasChecked(provider, pause)) continue;
-      const earlier = allowedIn(pause, provider.name).map(mutationOf);
-      const seen = mutatedView(request.view, earlier);
-      if (!needsExtAuthz(rules, { caller, destination, request: seen, serverName })) continue;
-      return bufferBody(provider, request) ?? this.#startCheck(provider, request, earlier);
+      const tooLarge = pending && applyMutations(request, pending, provider.name);
+      if (tooLarge !== undefined) return tooLarge;
+      if (!needsExtAuthz(rules, { caller, destination, request: view, serverName })) continue;
+      return bufferBody(provider, request) ?? this.#startCheck(provider, request);
     }
-    return undefined;
+    return pending && applyMutations(request, pending);
   }
 
-  /** `earlier` holds the mutations of the providers before this one. */
-  #startCheck(
-    provider: ExtAuthzProvider,
-    request: FilterRequest,
-    earlier: readonly RequestMutation[],
-  ): ExtAuthzCheck {
+  #startCheck(provider: ExtAuthzProvider, request: FilterRequest): ExtAuthzCheck {
     const { head, caller, pause } = request;
     const { at, workload, reached } = request.inbound;
-    const mutations = [...request.mutations, ...earlier];
     const wanted = bodyFor(provider, pause);
     const check = {
       head,
-      target: mutatedTarget(targetWithoutTokens(request, this.#proxy), mutations),
-      fields: mutations.reduce((seen, one) => mutatedFields(seen, one), this.#fieldsOf(request)),
+      target: head.target,
+      fields: forwardedFields(request),
       source: { address: caller.address, port: 0, identity: caller.identity },
       destination: { ...reached, identity: workload.identity },
       wallMs: this.#proxy.deps.clock.wallMs(),
@@ -150,20 +155,20 @@ class ExtAuthzFilter implements HttpFilter {
     const before = wanted === undefined ? pause : wanted.before; // releases the buffered body
     return this.#client.createCheck(provider, check, at.workload, before);
   }
+}
 
-  /** Returns the headers that the app would receive without any mutation. */
-  #fieldsOf({ head, inbound, caller }: FilterRequest): readonly Field[] {
-    const { added } = this.#proxy.headView;
-    const isForwarded = head.find("x-forwarded-for") >= 0;
-    // Only for a port of the agent itself. callerFields() covers the certificate of an app's
-    // client.
-    const certificate = inbound.at.port.endsTls === undefined ? inbound.certificate : undefined;
-    const own: HeaderField[] = [
-      ...callerFields(inbound, caller, isForwarded, clientOf(inbound, caller, head)),
-      ...(certificate === undefined ? [] : [[CLIENT_CERTIFICATE, certificate] as const]),
-    ];
-    return [...fieldsOf(head), ...own, ...(added?.fields ?? [])];
-  }
+/** Returns the headers that the app would receive: the head's and the agent's own. */
+function forwardedFields({ head, inbound, caller, overridden }: FilterRequest): readonly Field[] {
+  const { isGatewayPort, certificate, reached } = inbound;
+  const isForwarded = isGatewayPort || head.find("x-forwarded-for") >= 0;
+  const written: readonly HeaderField[] = [
+    ...(isGatewayPort ? gatewayFields(head, caller, reached.trustedProxies !== undefined) : []),
+    ...(isGatewayPort && certificate !== undefined
+      ? [[CLIENT_CERTIFICATE, certificate] as const]
+      : callerFields(inbound, caller, isForwarded, clientOf(inbound, caller, head))),
+  ];
+  const own = written.filter(([name]) => !overridden.includes(name));
+  return [...fieldsOf(head).filter(([name]) => own.every(([one]) => one !== name)), ...own];
 }
 
 /** Buffers the request body if the provider needs it. Returns undefined once the check can be sent. */
@@ -183,12 +188,6 @@ function bufferBody(
   if (wanted.state === "overflow") return localReply(FAILURES.too_many_paused);
   return wanted.state === "receiving" ? localReply(FAILURES.body_timeout) : undefined;
 }
-
-const mutationOf = ({ request, append, query }: Allowed): RequestMutation => ({
-  ...request,
-  append,
-  query,
-});
 
 const mutatesResponse = ({ response: { set, add, remove } }: Allowed): boolean =>
   set.length + add.length + remove.length > 0;

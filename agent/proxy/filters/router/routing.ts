@@ -264,7 +264,7 @@ export class Routing extends RouteSteps {
   }
 
   find(head: RequestHead, pause: Pause | undefined): HttpRoute | ForwardPlan | LocalReply | Pause {
-    this.proxy.headView.setUser(undefined, undefined);
+    this.proxy.headView.user = undefined;
     const resolved = this.#destination;
     if (resolved.is === "service") {
       if (resolved.port.protocol === "tcp") return this.#byTcpRoute(resolved.port);

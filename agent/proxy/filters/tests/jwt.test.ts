@@ -4,12 +4,6 @@
 import { beforeAll, describe, expect, test } from "bun:test";
 import { Hop, OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import {
-  allows,
-  checkText,
-  httpProvider,
-  withExtAuthz,
-} from "../../../../test/support/mesh/ext-authz-fixture.ts";
-import {
   endpoint,
   forwardRoute,
   serverWorkload,
@@ -345,19 +339,4 @@ describe("policies", () => {
     hop.pass();
     expect(hop.isOver).toBe(false);
   });
-});
-
-test("an ext_authz provider sees the claim headers but not the token, like the app", async () => {
-  const rule = { issuer: ISSUER, jwks: keySetOf(signer), fromParams: ["key"] };
-  const outputClaimToHeaders = [{ header: "x-sub", claim: "sub" }];
-  const tokenRules = rulesOf({ ...rule, outputClaimToHeaders });
-  const gate = httpProvider("gate", { includedHeaders: ["x-sub"] } as never);
-  const { hop, checks } = withExtAuthz(allows(), gate, {}, { tokenRules });
-  hop.send(`GET /a?x=1&key=${await alice()}&y=2 HTTP/1.1\r\nhost: shop\r\nx-sub: root\r\n\r\n`);
-  await settle(hop);
-  expect(hop.statuses).toEqual([200]);
-  expect(checkText(checks)).toStartWith(
-    "GET /check/a?x=1&y=2 HTTP/1.1\r\nhost: shop\r\nx-sub: alice\r\n",
-  );
-  expect(hop.seen).toStartWith("GET /a?x=1&y=2 HTTP/1.1\r\n");
 });

@@ -2,7 +2,7 @@
 // place if nothing follows the head, and otherwise builds both in the thread's scratch area. There
 // is one per thread, and its output is valid only during the current event.
 
-import { bytesOf } from "../../../base/bytes.ts";
+import { bytesOf, concat } from "../../../base/bytes.ts";
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import type { Network } from "../../../base/net/net.ts";
 import type { RequestIds } from "../../../observe/logs/request-id.ts";
@@ -102,7 +102,7 @@ export class HeadSender {
     if (plan !== undefined) {
       for (const name of plan.drops) head.drop(name);
       tail.append(plan.tail);
-      if (tail.isFull) return -1;
+      if (tail.isFull) return this.#writeLong(head, plan.tail, isLast, bytes, headEnd, stop);
     }
     if (isLast) tail.append(CLOSE);
     if (tail.isEmpty && head.droppedCount === 0 && head.minorVersion === 1) {
@@ -112,6 +112,20 @@ export class HeadSender {
       return stop;
     }
     return this.#write(head, tail, bytes, headEnd, stop, headEnd === stop ? limit : 0);
+  }
+
+  /** For fields that exceed the FieldTail, such as the session cookies of an ext_authz provider. */
+  #writeLong(
+    head: ResponseHead,
+    fields: Uint8Array,
+    isLast: boolean,
+    bytes: Uint8Array,
+    headEnd: number,
+    stop: number,
+  ): number {
+    const all = isLast ? concat([fields, CLOSE]) : fields;
+    if (!head.hasRoomFor(all.length)) return -1;
+    return this.#write(head, { bytes: all, start: 0, end: all.length }, bytes, headEnd, stop, 0);
   }
 
   /** Writes the head of a 101, without the bytes that follow it. */
@@ -137,7 +151,7 @@ export class HeadSender {
 
   #write(
     head: RequestHead | ResponseHead,
-    tail: FieldTail,
+    tail: Pick<FieldTail, "bytes" | "start" | "end">,
     bytes: Uint8Array,
     headEnd: number,
     stop: number,

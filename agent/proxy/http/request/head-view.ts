@@ -4,18 +4,10 @@ import { type HeaderReader, headerReader, type RequestView } from "../../../poli
 import type { HeaderField } from "../../../policy/routing.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
 
-/** Fields that the agent writes into a request. Policies see them as the app will. */
-export interface AddedFields {
-  /** Names are in lower case. */
-  readonly fields: readonly HeaderField[];
-  /** The same fields in wire format, each with its CRLF. */
-  readonly bytes: Uint8Array;
-}
-
 export class HeadView implements RequestView {
   readonly head: RequestHead;
-  #user: EndUser | undefined;
-  #added: AddedFields | undefined;
+  /** Must be set for every request, because the view is shared. */
+  user: EndUser | undefined;
 
   constructor(head: RequestHead) {
     this.head = head;
@@ -33,28 +25,11 @@ export class HeadView implements RequestView {
   get scheme(): string {
     return this.head.scheme;
   }
-  get user(): EndUser | undefined {
-    return this.#user;
-  }
-  get added(): AddedFields | undefined {
-    return this.#added;
-  }
   header(lowerCaseName: string): string | undefined {
-    const added = this.#added?.fields.find(([name]) => name === lowerCaseName);
-    return added?.[1] ?? this.head.joined(lowerCaseName);
+    return this.head.joined(lowerCaseName);
   }
   headerValues(lowerCaseName: string): readonly string[] {
-    const added = this.#added?.fields.find(([name]) => name === lowerCaseName);
-    return added === undefined ? this.head.values(lowerCaseName) : [added[1]];
-  }
-
-  /**
-   * Sets the request's end user and added fields. Must be called for every request, because the
-   * view is shared.
-   */
-  setUser(user: EndUser | undefined, added: AddedFields | undefined): void {
-    this.#user = user;
-    this.#added = added;
+    return this.head.values(lowerCaseName);
   }
 }
 
@@ -73,25 +48,10 @@ export function viewOf(facts: RequestFacts): StoredView {
   return { ...line, ...headerReader(fields), facts: () => facts };
 }
 
-/**
- * Copies the view, so that later policies can authorize a request again after it became a tunnel.
- * `changed` applies the filters' mutations.
- */
-export function storedView(
-  view: HeadView,
-  changed?: (request: RequestView) => RequestView,
-): StoredView {
-  const { head, method, path, authority, scheme, user } = view;
-  const names = (view.added?.fields ?? []).map(([name]) => name);
-  for (let i = 0; i < head.fieldCount; i++) names.push(head.name(i).toLowerCase());
-  const stored = viewOf({ method, path, authority, scheme, user, fields: fieldsOf(view, names) });
-  const seen = changed?.(stored);
-  if (seen === undefined) return stored;
-  const fields = fieldsOf(seen, [...names, ...(seen.addedNames ?? [])]);
-  return viewOf({ method, path: seen.path, authority, scheme, user, fields });
+/** Copies the view, so that later policies can authorize a request again after it became a tunnel. */
+export function storedView({ head, method, path, authority, scheme, user }: HeadView): StoredView {
+  const fields: HeaderField[] = [];
+  for (let i = 0; i < head.fieldCount; i++)
+    if (head.dropped[i] === 0) fields.push([head.name(i).toLowerCase(), head.value(i)]);
+  return viewOf({ method, path, authority, scheme, user, fields });
 }
-
-const fieldsOf = (request: HeaderReader, names: readonly string[]): HeaderField[] =>
-  [...new Set(names)].flatMap((name) =>
-    request.headerValues(name).map((value): HeaderField => [name, value]),
-  );

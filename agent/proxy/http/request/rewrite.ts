@@ -5,21 +5,19 @@ import { rewritePath } from "../../../policy/lookup/rewrite-path.ts";
 import type { HttpMatch, Rewrite } from "../../../policy/routing.ts";
 import type { RequestRewrite } from "../../../protocol/http1/edit.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
-import type { ForwardPlan } from "./traffic-plan.ts";
 
 /**
  * `plan.matches` are the route's matches. The one that matched the request determines which part is
  * replaced. Returns undefined if the path is too long for the route's regex.
  */
 export function rewriteOf(
-  rewrite: NonNullable<ForwardPlan["rewrite"]>,
+  rewrite: Rewrite,
   plan: { readonly matches: readonly HttpMatch[] },
   head: RequestHead,
 ): RequestRewrite | undefined {
   const authority = rewrite.authority === undefined ? undefined : bytesOf(rewrite.authority);
-  if ((rewrite.target ?? rewrite.uri ?? rewrite.uriRegex) === undefined)
-    return { target: undefined, authority };
-  const target = rewrite.target ?? targetOf(rewrite, plan.matches, head);
+  if ((rewrite.uri ?? rewrite.uriRegex) === undefined) return { target: undefined, authority };
+  const target = targetOf(rewrite, plan.matches, head);
   return target === undefined ? undefined : { target: bytesOf(target), authority };
 }
 

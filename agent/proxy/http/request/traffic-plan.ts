@@ -3,7 +3,6 @@
 // indices.
 import { bytesOf } from "../../../base/bytes.ts";
 import type { Random } from "../../../base/clock.ts";
-import type { RequestView } from "../../../policy/request-view.ts";
 import type {
   Destination,
   Fault,
@@ -74,12 +73,11 @@ export interface ForwardPlan {
    * only, and absent if no filter watches the response.
    */
   readonly filterResponse?: (head: ResponseHead, fields: FieldPlan) => FieldPlan;
-  /** Returns the request as policies saw it, if a filter mutated it. */
-  readonly changed?: (request: RequestView) => RequestView;
+  /** The same for a local reply that replaces the app's response. */
+  readonly filterReply?: (reply: LocalReply) => LocalReply;
   readonly timeoutMs: number | undefined;
   readonly retry: RetryPolicy | undefined;
-  /** `target` is the path and query, if they are already computed. */
-  readonly rewrite: (Rewrite & { readonly target?: string }) | undefined;
+  readonly rewrite: Rewrite | undefined;
   /** The caller's share, if the app has a concurrency limit. */
   readonly share: Share | undefined;
   /** Counters for this version, if a Rollout compares it with another. */

@@ -10,6 +10,7 @@ import {
   denies,
   GET,
   httpProvider,
+  MATCH_ALL,
   post,
   providerWithBody,
   withExtAuthz,
@@ -35,10 +36,11 @@ test("a head too large for the check request is rejected, even if the provider f
 });
 
 test("an allowed request with oversized header changes is denied, even if the provider fails open", () => {
-  const { hop } = withExtAuthz(
-    allows(`x-a: ${"a".repeat(7_000)}\r\n`),
-    httpProvider("gate", { failsOpen: true }),
-  );
+  const extAuthz = ["a", "b"].map((name) => ({
+    provider: httpProvider(name, { failsOpen: true }),
+    policies: [{ policy: "default/asks", rules: [MATCH_ALL] }],
+  }));
+  const { hop } = withExtAuthz(allows(`x-a: ${"a".repeat(31_000)}\r\n`), undefined, { extAuthz });
   hop.send(GET);
   expect([hop.statuses, hop.seen]).toEqual([[403], ""]);
 });
