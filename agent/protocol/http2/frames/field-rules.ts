@@ -2,7 +2,7 @@
 // a rule is malformed (8.1.1), and no part of it is forwarded.
 import { mayBeTrailer } from "../../http1/body.ts";
 import { FIELD_VALUE, isName, LOWER, METHOD, QUERY, TARGET, TOKEN } from "../../http1/grammar.ts";
-import type { FieldList } from "../hpack/field-list.ts";
+import { COOKIE, type FieldList } from "../hpack/field-list.ts";
 import { CODE } from "./frame.ts";
 
 const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
@@ -11,7 +11,6 @@ const CONTENT_LENGTH = ascii("content-length");
 const CONTENT_TYPE = ascii("content-type");
 const TRAILER = ascii("trailer");
 const GRPC = ascii("application/grpc");
-export const COOKIE = ascii("cookie");
 const HOST = ascii("host");
 const TE = ascii("te");
 const TRAILERS = ascii("trailers");

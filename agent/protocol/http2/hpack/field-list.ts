@@ -7,22 +7,24 @@ export const FIELD_BYTES_MAX = 60 * 1024;
 /** Pseudo-header fields do not count against a head's field limit. */
 const PSEUDO_FIELDS = 5;
 const FIELD_OVERHEAD = 32;
+/** Browsers send each cookie as a field (RFC 9113 8.2.3), so only the list's size limits them. */
+export const COOKIE = Uint8Array.from("cookie", (c) => c.charCodeAt(0));
 
 export class FieldList {
   /** Room for a full list plus one more field. A larger field fits in no table either. */
   readonly bytes = new Uint8Array(2 * FIELD_BYTES_MAX);
   /** Field i has nameStart, nameEnd, valueStart and valueEnd at 4 * i. */
-  readonly at: Int32Array;
+  readonly at = new Int32Array(4 * (FIELD_BYTES_MAX / FIELD_OVERHEAD));
   count = 0;
   isTooLong = false;
   /** Offset for the next name. */
   end = 0;
   #size = 0;
+  #cookies = 0;
   readonly #fieldsMax: number;
 
   constructor(headersMax: number) {
     this.#fieldsMax = headersMax + PSEUDO_FIELDS;
-    this.at = new Int32Array(4 * this.#fieldsMax);
   }
 
   clear(): void {
@@ -30,12 +32,16 @@ export class FieldList {
     this.isTooLong = false;
     this.end = 0;
     this.#size = 0;
+    this.#cookies = 0;
   }
 
   /** Adds a field with its name in [start, nameEnd) and its value in [nameEnd, valueEnd). */
   add(start: number, nameEnd: number, valueEnd: number): void {
     this.#size += valueEnd - start + FIELD_OVERHEAD;
-    if (this.#size > FIELD_BYTES_MAX || this.count === this.#fieldsMax) this.isTooLong = true;
+    if (nameEnd - start === COOKIE.length && isSame(this.bytes, start, nameEnd, COOKIE))
+      this.#cookies++;
+    if (this.#size > FIELD_BYTES_MAX || this.count - this.#cookies >= this.#fieldsMax)
+      this.isTooLong = true;
     if (this.isTooLong) {
       this.count = 0;
       this.end = 0;

@@ -608,6 +608,15 @@ describe("malformed requests, RFC 9113 8.1.1", () => {
     for (const head of heads) expect(head).toContain(":status=400");
   });
 
+  test("500 cookies count as one field", () => {
+    const mesh = meshResponding();
+    const client = dial(mesh);
+    const cookies = Array.from({ length: 500 }, (_, i) => ["cookie", `c${i}=1`] as const);
+    client.headers(1, [...GET_FIELDS, ...cookies]);
+    settle(mesh);
+    expect(client.take()).toContain("DATA 1 hello END");
+  });
+
   test("too many fields get 431, and the next stream is served", () => {
     const mesh = meshResponding();
     const client = dial(mesh);
