@@ -4,6 +4,9 @@ import type { IncomingHttpHeaders, IncomingMessage, RequestOptions } from "node:
 import type { Duplex } from "node:stream";
 import { codeOf, messageOf } from "../base/errors.ts";
 
+/** Web application firewalls commonly deny requests without a User-Agent. */
+const USER_AGENT = "ironmesh";
+
 /** PEM texts and the checks of node:tls. No option turns verification off. */
 export interface ClientTls {
   /** Default: the runtime's CAs. */
@@ -116,7 +119,7 @@ export function openResponse(
   const { peer, path, method = "GET", body, signal, keepAlive = false } = request;
   const isTls = "tls" in peer && peer.tls !== undefined;
   const length = body === undefined ? {} : { "content-length": Buffer.byteLength(body) };
-  const headers = { ...request.headers, ...length };
+  const headers = { "user-agent": USER_AGENT, ...request.headers, ...length };
   return new Promise((resolve, reject) => {
     signal.throwIfAborted();
     // Loaded lazily, to keep it out of the agent's startup.

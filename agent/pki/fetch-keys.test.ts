@@ -45,6 +45,15 @@ describe("fetching keys", () => {
     return found.ok ? "" : found.error;
   };
 
+  test("passes a firewall that denies requests without a User-Agent", async () => {
+    const firewall: RequestListener = ({ headers, url }, response) => {
+      if (headers["user-agent"] !== "ironmesh") response.writeHead(403).end();
+      else if (url === "/keys") response.end(KEYS);
+      else response.end(JSON.stringify({ jwks_uri: `http://${headers.host}/keys` }));
+    };
+    expect(await reason(firewall)).toBe("");
+  });
+
   test("reports timeouts, error statuses, invalid or oversized bodies, secret keys and redirect loops", async () => {
     expect(await reason(() => {}, 100)).toContain("no answer within 100 ms");
     expect(await reason((_, to) => void to.writeHead(503).end())).toContain("status 503");
