@@ -7,11 +7,61 @@ import { matchingSteps } from "./match/matching-steps.ts";
 export type Claims = { readonly [name: string]: unknown };
 
 export interface EndUser {
-  /** The token's payload. Space-delimited claims such as `scope` are split into lists. */
+  /**
+   * The token's payload, as parseClaims() returns it. Space-delimited claims such as `scope` are
+   * split into lists.
+   */
   readonly claims: Claims;
 }
 
 type Test = (text: string) => boolean;
+
+/** "JSON.parse source text access" (ES2026), which TypeScript does not declare yet. */
+const json = JSON as unknown as {
+  parse(
+    text: string,
+    revive: (key: string, value: unknown, at: { source: string }) => unknown,
+  ): unknown;
+  rawJSON(source: string): unknown;
+};
+
+/**
+ * A number that JSON.stringify() writes as the issuer did. It has no properties that a claim's path
+ * could name, and unlike a raw JSON value it can be posted to another thread, as an empty object.
+ */
+class ExactNumber {
+  readonly #source: string;
+
+  constructor(source: string) {
+    this.#source = source;
+  }
+
+  toJSON(): unknown {
+    return json.rawJSON(this.#source);
+  }
+}
+
+/** A double holds every decimal number of this many digits. */
+const EXACT_DIGITS_MAX = 15;
+
+/**
+ * Parses JSON, and throws like JSON.parse(). A number that a double could round, or that would get
+ * an exponent, becomes an ExactNumber.
+ */
+export const parseClaims = (text: string): unknown =>
+  json.parse(text, (_key, value, { source }) => {
+    if (typeof value !== "number") return value;
+    const digits = source.replace(/[eE].*|\D/g, "");
+    const isInRange = Math.abs(value) >= 1e-6 ? Math.abs(value) < 1e21 : Number(digits) === 0;
+    return isInRange && digits.length <= EXACT_DIGITS_MAX ? value : new ExactNumber(source);
+  });
+
+/** True if parseClaims() may differ from JSON.parse(), which is several times faster. */
+export const mayHaveInexactNumber = (text: string): boolean =>
+  /[:,[]\s*-?(?:\d{16}|\d+[.eE])/.test(text);
+
+export const isNumberClaim = (value: unknown): boolean =>
+  typeof value === "number" || value instanceof ExactNumber;
 
 /**
  * Returns a claim, or undefined if the token lacks it. Claim b inside claim a has the path ["a",

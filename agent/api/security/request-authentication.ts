@@ -36,7 +36,11 @@ const claimToHeader = fields({
   header: claimHeader.describe(
     "Header to set for the app. Any value that the client sent is removed.",
   ),
-  claim: nonEmpty.describe("Name of the claim; `a.b` is `b` inside `a`."),
+  claim: nonEmpty
+    .max(512)
+    .describe(
+      "Name of the claim. `a.b` is `b` inside `a`, or else a claim with a dot in its name.",
+    ),
 });
 
 const parameterName = z
@@ -95,7 +99,7 @@ const jwtRule = fields(
     outputClaimToHeaders: nonEmptyList(claimToHeader)
       .optional()
       .describe(
-        "Claims to copy into headers for the app. Strings, numbers and booleans are copied as they are, and lists and objects as base64-encoded JSON.",
+        "Claims to copy into headers for the app. Strings, numbers and booleans are copied as they are, and lists and objects as base64-encoded JSON. Numbers are never rounded.",
       ),
     timeout: duration.optional().describe("How long to wait for the issuer's keys. Default 5s."),
     spaceDelimitedClaims: list(nonEmpty)

@@ -2,7 +2,7 @@
 // explanations. Only claims that policies read are stored, under their condition keys.
 import { claimPathOf } from "../../api/schema/policy-values.ts";
 import type { Authorization, AuthorizationRule } from "../authorization-rules.ts";
-import { type Claims, claimAt, type EndUser } from "../end-user.ts";
+import { type Claims, claimAt, type EndUser, parseClaims } from "../end-user.ts";
 
 export type RecordedField = readonly [name: string, value: string];
 
@@ -53,7 +53,7 @@ export function userIn(fields: Iterable<RecordedField>): EndUser | undefined {
 
 function parseClaimValue(text: string): unknown {
   try {
-    return JSON.parse(text);
+    return parseClaims(text);
   } catch {
     return text;
   }

@@ -2,7 +2,7 @@
 // validate.ts. Error texts are Envoy's, because users search for them.
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { isTokenAlgorithm } from "../../api/security/jwks.ts";
-import type { Claims } from "../end-user.ts";
+import { type Claims, mayHaveInexactNumber, parseClaims } from "../end-user.ts";
 
 export interface ParsedToken {
   readonly text: string;
@@ -10,6 +10,9 @@ export interface ParsedToken {
   readonly keyId: string | undefined;
   /** As it was signed, in base64url. */
   readonly payload: string;
+  /** The payload's text. */
+  readonly json: string;
+  /** Long numbers are rounded here. See exactClaims(). */
   readonly claims: Claims;
   readonly issuer: string | undefined;
   readonly audiences: readonly string[];
@@ -29,19 +32,24 @@ export function readToken(text: string): ParsedToken | string {
     (text.length <= TOKEN_CHARS_MAX ? FORM.exec(text) : null) ?? [];
   if (head === "")
     return "Jwt is not in the form of Header.Payload.Signature with two dots and 3 sections";
-  const header = parsePart(head);
+  const header = parsePart(head)?.value;
   if (header === undefined) return "Jwt header is an invalid JSON";
   const { alg: algorithm, kid, crit } = header;
   // No critical extension (RFC 7515 4.1.11) is supported.
   if (!isTokenAlgorithm(algorithm) || crit !== undefined)
     return "Jwt header [alg] is not supported";
   if (kid !== undefined && typeof kid !== "string") return "Jwt header [kid] field is not a string";
-  const claims = parsePart(payload);
-  if (claims === undefined) return "Jwt payload is an invalid JSON";
+  const part = parsePart(payload);
+  if (part === undefined) return "Jwt payload is an invalid JSON";
+  const { json, value: claims } = part;
   const registered = readClaims(claims);
   if (typeof registered === "string") return registered;
-  return { text, algorithm, keyId: kid || undefined, payload, claims, ...registered };
+  return { text, algorithm, keyId: kid || undefined, payload, json, claims, ...registered };
 }
+
+/** Returns the claims with exact numbers. It may parse them again, so verify the token first. */
+export const exactClaims = ({ json, claims }: ParsedToken): Claims =>
+  mayHaveInexactNumber(json) ? (parseClaims(json) as Claims) : claims;
 
 const isText = (value: unknown): boolean => value === undefined || typeof value === "string";
 const isTime = (value: unknown): boolean =>
@@ -69,13 +77,12 @@ function readClaims(claims: Claims) {
 
 const decoder = new TextDecoder("utf-8", { fatal: true });
 
-function parsePart(text: string): Mapping | undefined {
+function parsePart(text: string): { json: string; value: Mapping } | undefined {
   try {
     const latin1 = atob(text.replaceAll("-", "+").replaceAll("_", "/"));
-    const value: unknown = JSON.parse(
-      decoder.decode(Uint8Array.from(latin1, (c) => c.charCodeAt(0))),
-    );
-    return isMapping(value) ? value : undefined;
+    const json = decoder.decode(Uint8Array.from(latin1, (c) => c.charCodeAt(0)));
+    const value: unknown = JSON.parse(json);
+    return isMapping(value) ? { json, value } : undefined;
   } catch {
     return undefined;
   }

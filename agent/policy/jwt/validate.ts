@@ -4,7 +4,7 @@ import { keysFor, type PublicKey } from "../../api/security/jwks.ts";
 import type { EndUser } from "../end-user.ts";
 import { bareAudience, type TokenRule } from "../jwt-rules.ts";
 import type { IssuerKeys, JwksCache } from "./jwks-cache.ts";
-import { type ParsedToken, readToken } from "./parse.ts";
+import { exactClaims, type ParsedToken, readToken } from "./parse.ts";
 import { fieldBytes, OUTPUT_BYTES_MAX, outputOf } from "./token-output.ts";
 
 export interface VerifiedToken extends EndUser {
@@ -135,10 +135,11 @@ async function verifyWithRule(
 
 function accept(
   rule: TokenRule,
-  token: ParsedToken,
+  parsed: ParsedToken,
   keys: IssuerKeys,
   removals: number,
 ): TokenResult {
+  const token = { ...parsed, claims: exactClaims(parsed) };
   const output = fieldBytes(outputOf(token, rule));
   if (output.length > OUTPUT_BYTES_MAX)
     return refused("Jwt has more claims than fit into the configured headers", 431);

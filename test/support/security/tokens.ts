@@ -1,5 +1,5 @@
 // JWT signers for tests: each generates one key pair and signs tokens with it.
-import { exportJWK, generateKeyPair, type JWK, SignJWT } from "jose";
+import { CompactSign, exportJWK, generateKeyPair, type JWK } from "jose";
 
 export type Algorithm = "RS256" | "PS384" | "ES256" | "ES512" | "EdDSA";
 
@@ -22,7 +22,12 @@ export class Signer {
 
   /** `header` overrides the protected header, also with false values. */
   sign(claims: object, header: object = {}): Promise<string> {
-    return new SignJWT({ ...claims })
+    return this.signText(JSON.stringify(claims), header);
+  }
+
+  /** Signs the payload exactly as it is written. */
+  signText(json: string, header: object = {}): Promise<string> {
+    return new CompactSign(new TextEncoder().encode(json))
       .setProtectedHeader({ alg: this.#algorithm, kid: this.jwk.kid ?? "", ...header })
       .sign(this.#privateKey);
   }
