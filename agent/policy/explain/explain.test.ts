@@ -249,6 +249,14 @@ describe("policies with ext_authz", () => {
     expect(notesOf(twice, explainQuery(PAGE, request({ method: "POST" })))).toEqual([]);
   });
 
+  test("a denial says that the provider may add the missing token", () => {
+    const users = { rules: [{ from: [{ source: { requestPrincipals: ["*"] } }] }] };
+    const policies = { "default/a": customPolicy("gate"), "default/users": users };
+    expect(notesOf(policies).at(-1)).toEndWith("simulate them with --header and --claim");
+    const unchecked = explainQuery(PAGE, request({ method: "POST" }));
+    expect(notesOf(policies, unchecked).join()).not.toContain("ext_authz");
+  });
+
   test("an unknown provider is named, with a hint", () => {
     const { verdict, notes } = explain(
       workloadWith({ "default/a": customPolicy("gone") }),

@@ -64,10 +64,16 @@ export function explain(
   const matchingCustom = customPolicies.filter(
     ({ evaluated: { outcome } }) => outcome !== "no_match",
   );
+  const mayNeedProviderHeaders =
+    !isAllowed &&
+    peer.outcome !== "refuses" &&
+    input.request !== undefined &&
+    matchingCustom.length > 0;
   const notes = [
     ...admit.notes,
     // Several policies may use the same provider.
     ...new Set(matchingCustom.map(({ provider }) => extAuthzNote(provider, input))),
+    ...(mayNeedProviderHeaders ? [PROVIDER_HEADERS_NOTE] : []),
     ...deny.flatMap(missingProviderNote),
     ...(would.verdict === verdict ? [] : [`if the dry runs were enforced: ${would.reason}`]),
     ...(omitted > 0 ? [`${omitted} further policies are not shown`] : []),
@@ -105,6 +111,9 @@ function extAuthzNote({ name, failsOpen }: ExtAuthzProvider, { request }: Explai
   const otherwise = failsOpen ? "it passes" : "it is refused";
   return `the ext_authz provider ${name} checks it first and may deny it; without a response ${otherwise}`;
 }
+
+const PROVIDER_HEADERS_NOTE =
+  "DENY and ALLOW see the headers and the token that an ext_authz provider adds: simulate them with --header and --claim";
 
 const missingProviderNote = ({ policy: { policy, lacks }, outcome }: EvaluatedPolicy): string[] =>
   lacks === undefined || outcome !== "refuses"

@@ -49,7 +49,9 @@ function ruleMatches(
 }
 
 const isAboutExtAuthz = (note: string): boolean =>
-  / (checks it first|checks only HTTP,|names the ext_authz provider) /.test(note);
+  / (checks it first|checks only HTTP,|names the ext_authz provider|that an ext_authz provider) /.test(
+    note,
+  );
 const isAboutDryRuns = (note: string): boolean => note.startsWith("if the dry runs were enforced");
 
 function checkRules(workload: CalledWorkload, step: ExplainStep, call: ExplainInput): void {
