@@ -3,6 +3,7 @@
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
 
 import * as z from "zod";
+import { headerFormat } from "../schema/header-text.ts";
 import { across, duration, fields, list, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
 import { logProviders, meshFormat, meshLogFields } from "../telemetry/log-providers.ts";
 import { openTelemetryProvider } from "../telemetry/otlp-provider.ts";
@@ -88,11 +89,11 @@ const extensionProvider = fields(
             "Request headers to send to the provider: exact, `prefix*` or `*suffix`. Host, method, path and `authorization` are always sent. Default: no others.",
           ),
         includeAdditionalHeadersInCheck: z
-          .record(z.string(), z.string())
-          .check(across(fixedHeaders))
+          .record(z.string(), headerFormat("check"))
+          .check(across(addedHeaders))
           .optional()
           .describe(
-            "Fixed headers to add to the check request. They replace the client's. Users who can write to the provider's namespace can read them.",
+            "Headers to add to the check request. They replace the client's. A value can contain the request operators of a VirtualService's `headers`, such as `%REQ(:authority)%`; write `%%` for a percent sign. A header whose operators give an empty value is omitted. Users who can write to the provider's namespace can read them.",
           ),
         headersToUpstreamOnAllow: headerNames
           .optional()
@@ -140,7 +141,7 @@ const extensionProvider = fields(
   }),
 );
 
-function fixedHeaders(
+function addedHeaders(
   headers: Record<string, string>,
   report: (reason: string, ...path: string[]) => void,
 ): void {
@@ -149,8 +150,6 @@ function fixedHeaders(
       report("is not the name of a header", name);
     if (!/^[\x20-\x7e]{0,4096}$/.test(value)) report("must be printable ASCII", name);
     if (value === HIDDEN_VALUE) report(HIDDEN_REASON, name);
-    if (value.includes("%"))
-      report("is not supported yet: `%`, which begins Envoy's operators", name);
   }
 }
 

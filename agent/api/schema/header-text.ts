@@ -95,10 +95,17 @@ const OF_HEADERS = ["REQ", "REQUEST_HEADER", "RESP", "RESPONSE_HEADER"];
 const PARAM = /^[^%&=#\s]+$/;
 const HEADER_OR_OTHER = /^:?[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?:\?:?[!#$%&'*+\-.^_`|~0-9A-Za-z]+)?$/;
 
+const ROUTE_OPERATORS = ["ROUTE_NAME", "UPSTREAM_CLUSTER"];
+
+/** The message that gets the header. A `check` is an ext_authz request. */
+type Message = "request" | "response" | "check";
+
 /** Returns why the operator is invalid here, or undefined if it is valid. */
-function operatorReason({ name, argument }: Operator, isResponse: boolean): string | undefined {
+function operatorReason({ name, argument }: Operator, message: Message): string | undefined {
   const written = `\`%${name}%\``;
-  if (!isResponse && RESPONSE_OPERATORS.includes(name))
+  if (message === "check" && [...ROUTE_OPERATORS, ...RESPONSE_OPERATORS].includes(name))
+    return `has ${written}, which has no value yet when the request is checked: remove it`;
+  if (message === "request" && RESPONSE_OPERATORS.includes(name))
     return `has ${written}, which is available only for responses: write it in headers.response`;
   const instead = ALTERNATIVES.get(name);
   if (instead !== undefined) return `has ${written}, which is not supported: write ${instead}`;
@@ -116,8 +123,8 @@ function operatorReason({ name, argument }: Operator, isResponse: boolean): stri
   return unknown ? `has ${written} with \`${unknown}\`, which is not supported there` : undefined;
 }
 
-/** Schema of a request or response header value that may contain operators. */
-export const headerFormat = (isResponse: boolean) =>
+/** Schema of a header value that may contain operators. */
+export const headerFormat = (message: Message) =>
   headerText.check(
     across((value, report) => {
       const operators = operatorsIn(value);
@@ -126,7 +133,7 @@ export const headerFormat = (isResponse: boolean) =>
           "has a `%` that starts no operator such as %REQ(NAME)%: write `%%` for a literal percent sign",
         );
       for (const one of operators ?? []) {
-        const reason = operatorReason(one, isResponse);
+        const reason = operatorReason(one, message);
         if (reason !== undefined) report(reason);
       }
     }),

@@ -90,12 +90,12 @@ const editsOf = (header: typeof editableHeader, named: string, value: typeof hea
 
 export const headerOperations = fields(
   {
-    request: editsOf(requestHeader, "RequestEdits", headerFormat(false))
+    request: editsOf(requestHeader, "RequestEdits", headerFormat("request"))
       .optional()
       .describe(
         "Edits to the request. Setting `host` or `:authority` is equivalent to `rewrite.authority`.",
       ),
-    response: editsOf(editableHeader, "ResponseEdits", headerFormat(true))
+    response: editsOf(editableHeader, "ResponseEdits", headerFormat("response"))
       .optional()
       .describe("Edits to the response."),
   },

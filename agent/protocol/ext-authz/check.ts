@@ -19,6 +19,8 @@ export interface Check {
    * character per byte.
    */
   readonly fields: readonly Field[];
+  /** The HTTP form's additional headers, with their operators filled in. Default: as configured. */
+  readonly added?: readonly Field[] | undefined;
   readonly source: CheckedPeer;
   readonly destination: CheckedPeer;
   readonly wallMs: number;

@@ -32,13 +32,14 @@ const ALWAYS_INCLUDED = "authorization";
 
 /** Builds the check request's head. `host` is used if the client sent none. */
 export function httpCheckOf(
-  { head, target, fields, body, trace = [] }: Omit<Check, "source" | "destination" | "wallMs">,
+  check: Omit<Check, "source" | "destination" | "wallMs">,
   form: HttpForm,
   host: string,
 ): string {
+  const { head, target, fields, body, trace = [], added = form.added } = check;
   const authority = head.authority || host;
   let text = `${head.method} ${form.pathPrefix}${target} HTTP/1.1\r\nhost: ${authority}\r\n`;
-  const isAdded = (name: string): boolean => form.added.some(([added]) => added === name);
+  const isAdded = (name: string): boolean => form.added.some(([one]) => one === name);
   for (const [name, value] of fields) {
     const isIncluded = name === ALWAYS_INCLUDED || isNamed(name, form.includedHeaders);
     if (!isEditable(name) || !isIncluded || isAdded(name)) continue;
@@ -47,7 +48,7 @@ export function httpCheckOf(
   }
   for (const [name, value] of trace)
     if (!isNamed(name, form.includedHeaders) && !isAdded(name)) text += `${name}: ${value}\r\n`;
-  for (const [name, value] of form.added) text += `${name}: ${value}\r\n`;
+  for (const [name, value] of added) text += `${name}: ${value}\r\n`;
   if (body !== undefined) text += `${PARTIAL_BODY}: ${body.isPartial}\r\n`;
   return `${text}content-length: ${body?.content.length ?? 0}\r\n`;
 }

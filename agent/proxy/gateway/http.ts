@@ -28,6 +28,7 @@ import type { MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 import { FilterManager } from "../filters/filter-manager.ts";
+import { withCors } from "../filters/router/cors.ts";
 import { DelayedReply } from "../filters/router/fault-delay.ts";
 import { RouteSteps } from "../filters/router/routing.ts";
 import type { Exchange } from "../http/exchange.ts";
@@ -128,7 +129,8 @@ export class GatewayHandler implements RequestHandler {
     if (this.#caller.identity === undefined) dropForged(head);
     const stopped = filters.run(pause, from);
     this.client = filters.client;
-    if (stopped !== undefined) return stopped;
+    if (stopped !== undefined)
+      return stopped.is === "paused" ? stopped : routing.denied(stopped, head);
     return filters.finish(routing.route(head, pause, from));
   }
 
@@ -324,6 +326,13 @@ class GatewayRouting extends RouteSteps {
     if (host === undefined) return localReply(FAILURES.no_route);
     if (host.wantsHttps && !isByTls(this.request)) return HTTPS;
     return host.routes.find(this.request) ?? localReply(FAILURES.no_route);
+  }
+
+  /** Adds the CORS headers of the route that a denied request would have taken. */
+  denied(reply: LocalReply, head: RequestHead): LocalReply {
+    const route = head.find("origin") < 0 ? undefined : this.find();
+    const cors = route !== undefined && "action" in route ? route.action.cors : undefined;
+    return cors === undefined ? reply : withCors(reply, cors, head);
   }
 
   /**

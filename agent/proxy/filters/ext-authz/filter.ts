@@ -1,8 +1,10 @@
 // External authorization (ext_authz) filter, for AuthorizationPolicies with action CUSTOM. It
 // consults each matching provider in turn, and applies their mutations to the request and to its
 // response. Each provider sees the result of the earlier ones.
+import { assert } from "../../../base/assert.ts";
 import type { ExtAuthzRules } from "../../../policy/authorization-rules.ts";
 import { needsExtAuthz } from "../../../policy/authz/authorize.ts";
+import { clientAddress } from "../../../policy/authz/client-address.ts";
 import { DEFAULT_RETRY } from "../../../policy/default-route.ts";
 import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
 import type { HeaderField } from "../../../policy/routing.ts";
@@ -19,6 +21,7 @@ import { connectorToProvider } from "../../context/provider-calls.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
 import type { Pause } from "../../http/paused-request.ts";
 import { DECISION_FIELD } from "../../http/request/denial.ts";
+import { fillFields, type RequestInfo } from "../../http/request/field-values.ts";
 import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
 import { FAILURES } from "../../upstream/failure.ts";
 import { type FilterFactory, perThread } from "../factory.ts";
@@ -137,10 +140,12 @@ class ExtAuthzFilter implements HttpFilter {
     const { head, caller, pause } = request;
     const { at, workload, reached } = request.inbound;
     const wanted = bodyFor(provider, pause);
+    const fields = forwardedFields(request);
     const check = {
       head,
       target: head.target,
-      fields: forwardedFields(request),
+      fields,
+      added: this.#addedFields(provider, request, fields),
       source: { address: caller.address, port: 0, identity: caller.identity },
       destination: { ...reached, identity: workload.identity },
       wallMs: this.#proxy.deps.clock.wallMs(),
@@ -154,6 +159,38 @@ class ExtAuthzFilter implements HttpFilter {
     };
     const before = wanted === undefined ? pause : wanted.before; // releases the buffered body
     return this.#client.createCheck(provider, check, at.workload, before);
+  }
+
+  /** Fills in the operators of the provider's additional headers. Undefined if they have none. */
+  #addedFields(
+    provider: ExtAuthzProvider,
+    { head, caller, inbound, view, from }: FilterRequest,
+    fields: readonly Field[],
+  ): readonly Field[] | undefined {
+    if (provider.form !== "http" || !provider.added.some(([, value]) => value.includes("%")))
+      return undefined;
+    assert(from !== undefined, "a request that is checked has a stream");
+    const { reached, serverName, certificate } = inbound;
+    const direct = `${caller.address}:${from.peerPort}`;
+    const client = clientAddress({ caller, destination: reached, request: view });
+    const info: RequestInfo = {
+      head,
+      peers: {
+        downstreamAddress: direct,
+        downstreamIdentity: caller.identity,
+        localAddress: `${reached.address}:${reached.port}`,
+        serverName,
+        certificate: certificate ?? (caller.identity && `URI=${caller.identity}`),
+      },
+      client: client === caller.address ? direct : `${client}:0`,
+      tls: from.tls,
+      protocol: from.wireProtocol ?? `HTTP/1.${head.minorVersion}`,
+      wallMs: this.#proxy.deps.clock.wallMs(),
+      route: "",
+      host: inbound.view.snapshot.host.name,
+      cluster: undefined,
+    };
+    return fillFields(provider.added, info, fields);
   }
 }
 

@@ -55,6 +55,17 @@ export function applyCors(
   };
 }
 
+/**
+ * Adds the CORS headers to a filter's reply, so that a page can read a 401, 403 or 429. A denied
+ * preflight request gets none, because it must fail.
+ */
+export function withCors(reply: LocalReply, policy: CorsPolicy, head: RequestHead): LocalReply {
+  const set = applyCors(policy, head);
+  if ("is" in set) return reply;
+  const others = reply.fields.filter(([name]) => set.every(([one]) => one !== name));
+  return { ...reply, fields: [...others, ...set] };
+}
+
 const field = (name: string, value: string): HeaderField[] => (value === "" ? [] : [[name, value]]);
 
 const allows = ({ origins }: CorsPolicy, origin: string): boolean =>

@@ -5,8 +5,9 @@ import { concat } from "../../../base/bytes.ts";
 import { addressIn, fillFormat, type Operator, portIn } from "../../../base/format/field-format.ts";
 import { formatTime } from "../../../base/format/time-format.ts";
 import type { TlsFacts } from "../../../base/net/tls-settings.ts";
+import { headerReader } from "../../../policy/request-view.ts";
 import type { HeaderEdit, HeaderField } from "../../../policy/routing.ts";
-import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
+import type { Head, RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
 import type { Peers } from "./access-record.ts";
 import { certificatePart } from "./certificate-parts.ts";
 import { type FieldPlan, type ForwardPlan, fieldPlan } from "./traffic-plan.ts";
@@ -15,10 +16,10 @@ type Resolve = (operator: Operator, fields: EditedFields) => string | undefined;
 
 /** A head with the edits so far applied. */
 class EditedFields {
-  readonly head: RequestHead | ResponseHead;
+  readonly head: Pick<Head, "joined">;
   readonly #changed = new Map<string, string | undefined>();
 
-  constructor(head: RequestHead | ResponseHead) {
+  constructor(head: Pick<Head, "joined">) {
     this.head = head;
   }
 
@@ -99,6 +100,17 @@ export function fillReply(
   const early = fillEarly(edit, known, new EditedFields(known.head));
   const response = { status, flags: "-", details: "direct_response", afterMs: 0, attempts: 0 };
   return finishEdits([early], { ...response, upstream: undefined });
+}
+
+/** Fills in header values for a request that has the headers `fields`. Omits empty ones. */
+export function fillFields(
+  formats: readonly HeaderField[],
+  info: RequestInfo,
+  fields: readonly HeaderField[],
+): readonly HeaderField[] {
+  const seen = new EditedFields({ joined: headerReader(fields).header });
+  const edit = { set: formats, add: [], remove: [] };
+  return fill(edit, (one) => requestValue(one, info, seen), true).set;
 }
 
 /** Returns undefined for a response operator. */

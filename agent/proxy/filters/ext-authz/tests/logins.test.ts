@@ -79,6 +79,33 @@ describe.each(["gateway", "app"] as const)("with the policies at the %s", (at) =
     expect(valuesIn(checks[0] + app, "x-user")).toEqual([]);
   });
 
+  test("the check's additional headers are filled in for each request", async () => {
+    const includeAdditionalHeadersInCheck = {
+      "X-Redirect": "%REQ(x-forwarded-proto)%://%REQ(:AUTHORITY)%%REQ(:path)%",
+      "x-client": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT% %DOWNSTREAM_PEER_URI_SAN%.",
+      "x-tenant": "%REQ(tenant?x-user):3%",
+      "x-share": "5%% of %QUERY_PARAM(n)%",
+    };
+    const provider = { includeAdditionalHeadersInCheck };
+    const mesh = new LoginMesh(signer, { at, jwtRule, provider });
+    const seen = async (fields: string, line: string) => {
+      const { checks } = await mesh.request(fields, line);
+      return Object.keys(includeAdditionalHeadersInCheck).map((one) => valuesIn(checks[0], one));
+    };
+    const client =
+      at === "app" ? "10.0.0.1 spiffe://mesh/ns/istio-system/sa/edge." : "198.51.100.7 .";
+    expect(await seen("tenant: blue\r\n", "GET /a?n=%25REQ(b)%25")).toEqual([
+      ["http://shop/a?n=%25REQ(b)%25"],
+      [client],
+      ["blu"],
+      ["5% of %25REQ(b)%25"],
+    ]);
+    // An empty value leaves no room for the client's own.
+    const forged =
+      "x-tenant: red\r\nx-user: root\r\nx-redirect: evil\r\nx-forwarded-proto: ftp\r\n";
+    expect(await seen(forged, "GET /b")).toEqual([["http://shop/b"], [client], [], ["5% of "]]);
+  });
+
   test("the provider may add 50 KB to the request, and to the response", async () => {
     const mesh = new LoginMesh(signer, { at, allow: [{}] });
     const long = "g".repeat(50_000);
@@ -157,6 +184,61 @@ describe("at a gateway", () => {
       ]);
     }
   });
+});
+
+describe("a gateway's denial", () => {
+  const corsPolicy = { allowOrigins: [{ exact: "https://a.example" }], allowCredentials: true };
+  const ORIGIN = "origin: https://a.example\r\n";
+  const corsIn = (response: string) => response.match(/(?<=access-control-).*/g) ?? [];
+
+  test("has the route's CORS headers, whichever filter denies", async () => {
+    const mesh = new LoginMesh(signer, { route: { corsPolicy }, jwtRule: { audiences: ["a"] } });
+    const own = "HTTP/1.1 401 No\r\naccess-control-allow-origin: *\r\ncontent-length: 0\r\n\r\n";
+    for (const [checkResponse, status] of [
+      [own, 401],
+      ["HTTP/1.1 500 No\r\ncontent-length: 0\r\n\r\n", 403],
+      [allows(bearer("expired")), 401],
+      [allows(bearer(await tokenOf("alice", { aud: "b" }))), 403],
+      [allows(), 403],
+    ] as const) {
+      mesh.checkResponse = checkResponse;
+      const found = await mesh.request(ORIGIN);
+      expect([found.status, corsIn(found.response)]).toEqual([
+        status,
+        ["allow-origin: https://a.example", "allow-credentials: true"],
+      ]);
+    }
+  });
+
+  test("has none for another origin, another route or a preflight request", async () => {
+    const route = { corsPolicy, match: [{ uri: { exact: "/a" } }] };
+    const mesh = new LoginMesh(signer, { route });
+    for (const [fields, line] of [
+      ["origin: https://evil.example\r\n", "GET /a"],
+      [ORIGIN, "GET /b"],
+      [`${ORIGIN}access-control-request-method: PUT\r\n`, "OPTIONS /a"],
+    ]) {
+      const { status, response } = await mesh.request(fields, line);
+      expect([status, corsIn(response)]).toEqual([403, []]);
+    }
+  });
+
+  test("has them too if it comes from the app's agent", async () => {
+    const mesh = new LoginMesh(signer, { at: "app", route: { corsPolicy } });
+    const { status, response } = await mesh.request(ORIGIN);
+    expect([status, corsIn(response)[0]]).toEqual([403, "allow-origin: https://a.example"]);
+  });
+});
+
+test("a check's additional header with an unusable operator is rejected", () => {
+  for (const [value, reason] of [
+    ["100%", "write `%%` for a literal percent sign"],
+    ["%ROUTE_NAME%", "has no value yet when the request is checked"],
+    ["%RESP(a)%", "has no value yet when the request is checked"],
+  ]) {
+    const provider = { includeAdditionalHeadersInCheck: { "x-a": value } };
+    expect(() => new LoginMesh(signer, { provider })).toThrow(reason);
+  }
 });
 
 test("a CUSTOM policy with a clause on tokens is rejected, with its place", () => {
