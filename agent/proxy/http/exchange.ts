@@ -249,7 +249,9 @@ export class Exchange implements Due, UpstreamListener {
   ): void {
     const { sender, headView } = this.#context;
     this.upgrade = head.isUpgrade ? storedView(headView) : undefined;
-    const room = headEnd === end && head.bytes === bytes ? limit : 0; // a filter may have moved it
+    // A filter may have moved the head. An edit in place would move the fields that the hash reads.
+    const isInPlace = head.bytes === bytes && plan.cluster?.view.hashKey === undefined;
+    const room = isInPlace && headEnd === end ? limit : 0;
     const { web } = this.grpc;
     const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
     const until = web?.isText === true ? headEnd : stop; // its body is re-encoded

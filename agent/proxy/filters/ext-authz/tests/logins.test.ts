@@ -170,6 +170,18 @@ describe("at a gateway", () => {
     expect([...apps]).toEqual([expect.stringMatching(/^web/)]);
   });
 
+  test("consistent hashing reads a cookie that follows a removed token or hop-by-hop header", async () => {
+    const trafficPolicy = { loadBalancer: { consistentHash: { httpCookie: { name: "id" } } } };
+    const rule = resource("DestinationRule", { host: "web", trafficPolicy }, "web", "default");
+    const settings = { allow: [{}], custom: [], more: [rule] };
+    const mesh = new LoginMesh(signer, settings, ["web-v1", "web-v2"]);
+    const apps = new Set<string | undefined>();
+    for (const before of ["", "connection: keep-alive\r\n", bearer(await tokenOf("alice"))])
+      for (let i = 0; i < 12; i++)
+        apps.add((await mesh.request(`${before}cookie: id=1\r\n`)).appName);
+    expect([...apps]).toEqual([expect.stringMatching(/^web/)]);
+  });
+
   test("a renewed cookie reaches the client with the route's own reply, and with a timeout", async () => {
     for (const [route, status] of [
       [{ route: undefined, redirect: { uri: "/b" } }, 301],
