@@ -120,6 +120,10 @@ function underDeno(deno: string): void {
     suites(["registry/http/listener.test.ts"], [tickets]);
   });
 
+  test("claims keep their exact numbers, which needs the source text in JSON.parse()", () => {
+    suites(["agent/proxy/filters/tests/token-shapes.test.ts"]);
+  });
+
   test("the embedded store passes the Store contract", () => {
     suites(["registry/store/sqlite.test.ts"]);
   });

@@ -146,8 +146,10 @@ const SHAPES: Record<string, Shape> = {
   },
 };
 
-describe.each(Object.keys(SHAPES))("a token of %s", (name) => {
-  const { claims, header, key, audience, when, headers } = SHAPES[name] as Shape;
+for (const [name, shape] of Object.entries(SHAPES))
+  describe(`a token of ${name}`, () => testShape(shape));
+
+function testShape({ claims, header, key, audience, when, headers }: Shape): void {
   const from = [{ source: { requestPrincipals: [`${claims.iss}/${claims.sub}`] } }];
   const jwtRule = () => {
     const { kty, kid, n, e } = signer.jwk;
@@ -175,7 +177,7 @@ describe.each(Object.keys(SHAPES))("a token of %s", (name) => {
     const token = await signer.sign(claims, header);
     expect(await send(token, [], { jwtRule: jwtRule(), allow })).toEqual([403]);
   });
-});
+}
 
 const tokenWith = (members: string) => signer.signText(`{"iss":"${ISSUER}","sub":"a",${members}}`);
 
