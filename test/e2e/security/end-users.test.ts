@@ -91,6 +91,7 @@ describe.skipIf(!can)("JWT authentication", () => {
     const old = await token();
     expect(await codeOf(old)).toBe("200");
     await stopIssuer();
+    await Bun.sleep(2_100); // until then the config server returns the keys of its last fetch
     await mesh.kill("b");
     mesh.startAgent("b");
     await mesh.untilServing("b");
