@@ -25,39 +25,53 @@ const service = (name: string, ...addresses: readonly string[]): DiscoveredServi
 const byName = (...services: readonly DiscoveredService[]) =>
   new Map(services.map((one) => [one.name, one]));
 
-test("a service that Consul stops listing is kept for ten minutes, restarted each time it reappears", () => {
+test("a service that Consul stops listing loses its instances at once, and its name and ports after ten minutes", () => {
   const missing = new Map<string, number>();
   const web = service("web", "10.0.0.1");
+  const empty = { ...service("web"), ports: [{ port: 80, name: "", protocol: "" }] };
   const poll = (seen: ReadonlyMap<string, DiscoveredService>, nowMs: number) =>
     mergeDiscovered(byName(web), seen, missing, nowMs);
-  expect(poll(new Map(), 0)).toEqual([web]);
-  expect(poll(new Map(), FORGET_AFTER_MS - 1)).toEqual([web]);
+  expect(poll(new Map(), 0)).toEqual([empty]);
+  expect(poll(new Map(), FORGET_AFTER_MS - 1)).toEqual([empty]);
   expect(poll(byName(web), FORGET_AFTER_MS - 1)).toEqual([web]);
-  expect(poll(new Map(), FORGET_AFTER_MS)).toEqual([web]);
+  expect(poll(new Map(), FORGET_AFTER_MS)).toEqual([empty]);
   expect(poll(new Map(), 2 * FORGET_AFTER_MS)).toEqual([]);
 });
 
-test("a service without a healthy instance keeps those it had, and a new one begins with none", () => {
-  const [web, none] = [service("web", "10.0.0.1"), service("web")];
-  expect(mergeDiscovered(byName(web), byName(none), new Map(), 0)).toEqual([web]);
-  expect(mergeDiscovered(new Map(), byName(none), new Map(), 0)).toEqual([none]);
-  const other = service("web", "10.0.0.2");
-  expect(mergeDiscovered(byName(web), byName(other), new Map(), 0)).toEqual([other]);
+const instance = (address: string, changes: Partial<Instance> = {}): Instance => ({
+  node: "node",
+  nodeAddress: address,
+  id: address,
+  address: "",
+  port: 80,
+  tags: [],
+  meta: {},
+  weight: 1,
+  status: "passing",
+  isInMaintenance: false,
+  ...changes,
+});
+
+test("a service without a healthy instance keeps only those of its last instances that fail their checks", () => {
+  const web = service("web", "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4");
+  const instances = [
+    instance("10.0.0.1", { status: "critical" }),
+    instance("10.0.0.2", { status: "critical", isInMaintenance: true }),
+    instance("10.0.0.3", { status: "warning", weight: 0 }),
+    instance("10.0.0.5", { status: "critical" }),
+  ];
+  expect(serviceOf("web", instances, web)).toEqual(service("web", "10.0.0.1"));
+  expect(serviceOf("web", instances)).toEqual(service("web"));
+  expect(serviceOf("web", [...instances, instance("10.0.0.6")], web)).toEqual(
+    service("web", "10.0.0.6"),
+  );
 });
 
 test("only healthy instances count against a service's limit of instances", () => {
   const instances = (status: Instance["status"], first: number): Instance[] =>
-    Array.from({ length: DISCOVERED_INSTANCES_MAX + 1 }, (_, i) => ({
-      node: "node",
-      nodeAddress: "10.0.0.1",
-      id: `${first + i}`,
-      address: "",
-      port: first + i,
-      tags: [],
-      meta: {},
-      weight: 1,
-      status,
-    }));
+    Array.from({ length: DISCOVERED_INSTANCES_MAX + 1 }, (_, i) =>
+      instance("10.0.0.1", { port: first + i, status }),
+    );
   const { endpoints } = serviceOf("web", [
     ...instances("critical", 10_000),
     ...instances("passing", 20_000),
@@ -76,11 +90,10 @@ afterAll(() => consul.stop());
 test("a service that cannot be read keeps its instances, is named, and blocks no other one", async () => {
   const client = new ConsulClient({ url: consul.url, credentials: () => ({ token: undefined }) });
   const api = new ConsulCatalogApi(client);
-  const instance = { node: "n", nodeAddress: "10.0.0.2", id: "1", address: "", port: 80, tags: [] };
   api.services = async () => ({ value: ["bad", "consul", "good"], index: 1 });
   api.instances = async (name) => {
     if (name === "bad") throw new ConsulFailure("unexpected", "the response is too large", "");
-    return [{ ...instance, meta: {}, weight: 1, status: "passing" }];
+    return [instance("10.0.0.2")];
   };
   const { promise, resolve } = Promise.withResolvers<unknown>();
   const clock = new VirtualClock();
@@ -101,7 +114,7 @@ test("a service that cannot be read keeps its instances, is named, and blocks no
   client.close();
 });
 
-test("a token that loses its read permission gets an empty list, which removes no service", async () => {
+test("a token that loses its permission to read services or nodes removes no instance", async () => {
   const token = await consul.tokenFor("mesh", RULES);
   const client = new ConsulClient({ url: consul.url, credentials: () => ({ token }) });
   const api = new ConsulCatalogApi(client);
@@ -114,8 +127,9 @@ test("a token that loses its read permission gets an empty list, which removes n
     random: new SeededRandom(1),
     log: { ...SILENT_LOG, warn: (_, fields) => void warnings.push(String(fields?.["cause"])) },
     known: () => Promise.resolve(known),
-    discover: (found) => {
+    discover: (found, notes) => {
       known = found;
+      warnings.push(...notes);
       return Promise.resolve();
     },
   });
@@ -149,8 +163,13 @@ test("a token that loses its read permission gets an empty list, which removes n
   );
   expect((await api.services()).value).toEqual([]);
   expect(names()).toBe("web");
+  await change('service_prefix "" { policy = "read" }');
+  await register("cache", "10.0.0.3");
+  await until("a note", () => warnings.some((one) => one.includes("Consul's own nodes")));
+  expect(known).toEqual([service("web", "10.0.0.1")]);
   await change(RULES);
-  await until("db", () => names() === "db,web");
+  await register("db", "10.0.0.4");
+  await until("db", () => names() === "cache,db,web");
   stop();
   client.close();
 });

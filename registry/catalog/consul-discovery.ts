@@ -2,8 +2,8 @@
 // - A read fails, or Consul's own service is missing (a token without read access gets 200 and a
 //   filtered list). Nothing changes.
 // - One service cannot be read. It keeps its last instances, and blocks no other service.
-// - A service has no healthy instance. Its last instances stay, since clients fail either way. It
-//   is removed once Consul has not listed it for FORGET_AFTER_MS.
+// - The checks of all instances of a service fail. Its last instances stay, since the checks may be
+//   at fault. An instance that an operator deregisters or puts into maintenance never stays.
 // - An instance has a host-local address such as loopback. It is dropped, or a registration could
 //   make every host dial its own local services.
 
@@ -14,7 +14,9 @@ import type { ConsulCatalogApi, Instance } from "../consul/catalog-api.ts";
 import { type Blocking, ConsulFailure, type Indexed } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
 import { advertisableAddress } from "./addresses.ts";
+import { portsOf } from "./discovered.ts";
 
+/** A service that Consul no longer lists keeps its name and ports for this long. */
 export const FORGET_AFTER_MS = 600_000;
 /**
  * Limits on services, and on healthy instances per service. The excess is dropped; too many services are
@@ -30,6 +32,7 @@ export const MESH_META_KEY = "ironmesh";
 const CANARY = "consul";
 /** Names that are never imported. `localhost` always means the local host (RFC 6761 6.3). */
 const IGNORED_NAMES = [CANARY, "localhost"];
+const NODES_FILTERED = `the Consul token cannot read Consul's own nodes; give it \`node_prefix "" { policy = "read" }\``;
 const NAME = /^(?!.*--)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 
 export interface DiscoveryDeps extends WatchDeps {
@@ -104,14 +107,25 @@ class Discovery {
     const seen = new Map<string, DiscoveredService>();
     const before = new Map((await this.#deps.known()).map((one) => [one.name, one]));
     const notes: string[] = [];
+    // A token that may not read nodes gets every service without instances.
+    const readsNodes = async () => before.size === 0 || (await api.instances(CANARY)).length > 0;
+    const couldReadNodes = await readsNodes();
     await forEachConcurrently(wanted.slice(0, DISCOVERED_SERVICES_MAX), async (name) => {
-      const service = await readService(api, name).catch((cause: unknown) => {
+      const service = await readService(api, name, before.get(name)).catch((cause: unknown) => {
         if (!(cause instanceof ConsulFailure && cause.is !== "unreachable")) throw cause;
         notes.push(`service ${name} keeps its last instances: ${cause.message}`);
         return before.get(name);
       });
       if (service !== undefined) seen.set(name, service);
     });
+    const unlisted = [...before.values()].filter(
+      (one) => one.endpoints.length > 0 && !seen.has(one.name),
+    );
+    if (unlisted.length > 0 && !(couldReadNodes && (await readsNodes())))
+      for (const service of unlisted) {
+        notes.push(`service ${service.name} keeps its last instances: ${NODES_FILTERED}`);
+        seen.set(service.name, service);
+      }
     await this.#deps.discover(
       mergeDiscovered(before, seen, this.#missingSinceMs, clock.nowMs()),
       notes,
@@ -122,11 +136,11 @@ class Discovery {
 }
 
 /** Undefined: the service has only the mesh's own registrations. */
-async function readService(api: ConsulCatalogApi, name: string) {
+async function readService(api: ConsulCatalogApi, name: string, previous?: DiscoveredService) {
   const instances = (await api.instances(name)).filter(
     ({ meta }) => meta[MESH_META_KEY] === undefined,
   );
-  return instances.length === 0 ? undefined : serviceOf(name, instances);
+  return instances.length === 0 ? undefined : serviceOf(name, instances, previous);
 }
 
 /**
@@ -159,20 +173,24 @@ export function mergeDiscovered(
 ): DiscoveredService[] {
   for (const name of [...missingSinceMs.keys()])
     if (seen.has(name) || !before.has(name)) missingSinceMs.delete(name);
-  const merged = new Map<string, DiscoveredService>();
+  const merged = new Map(seen);
   for (const [name, service] of before) {
     if (seen.has(name)) continue;
     const sinceMs = missingSinceMs.get(name) ?? nowMs;
     missingSinceMs.set(name, sinceMs);
-    if (nowMs - sinceMs < FORGET_AFTER_MS) merged.set(name, service);
-  }
-  for (const [name, service] of seen) {
-    const previous = before.get(name);
-    const isEmpty = service.endpoints.length === 0;
-    merged.set(name, isEmpty && previous !== undefined ? previous : service);
+    if (nowMs - sinceMs < FORGET_AFTER_MS) merged.set(name, withOnly(service, []));
   }
   return [...merged.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
 }
+
+/** Without endpoints the service keeps its ports, so that its HTTP clients get 503. */
+const withOnly = (
+  service: DiscoveredService,
+  endpoints: readonly DiscoveredEndpoint[],
+): DiscoveredService =>
+  endpoints.length === 0
+    ? { ...service, ports: portsOf(service), endpoints }
+    : { ...service, endpoints };
 
 /** Consul's response omits its own service, so the token lacks read access. */
 class FilteredResponseError extends Error {
@@ -185,20 +203,33 @@ class FilteredResponseError extends Error {
 }
 
 /**
- * Builds a service from its healthy instances, sorted. Identity claims of the instances are
- * discarded.
+ * Builds a service from its healthy instances, sorted. If there are none, it keeps those of
+ * `previous` that only fail their checks. Identity claims of the instances are discarded.
  */
-export function serviceOf(name: string, instances: readonly Instance[]): DiscoveredService {
+export function serviceOf(
+  name: string,
+  instances: readonly Instance[],
+  previous?: DiscoveredService,
+): DiscoveredService {
+  const failing = new Set<string>();
   const endpoints = new Map<string, DiscoveredEndpoint>();
   const protocols = new Set<DiscoveredService["protocol"]>();
   for (const instance of instances) {
     if (endpoints.size === DISCOVERED_INSTANCES_MAX) break;
     const endpoint = endpointOf(instance);
     // Weight 0 in state warning means no traffic, as in Consul's own mesh.
-    if (endpoint === undefined || instance.status === "critical" || instance.weight === 0) continue;
-    endpoints.set(`${endpoint.address} ${String(endpoint.port).padStart(5, "0")}`, endpoint);
-    protocols.add(protocolOf(instance.meta["protocol"]));
+    if (endpoint === undefined || instance.isInMaintenance || instance.weight === 0) continue;
+    if (instance.status === "critical") failing.add(keyOf(endpoint));
+    else {
+      endpoints.set(keyOf(endpoint), endpoint);
+      protocols.add(protocolOf(instance.meta["protocol"]));
+    }
   }
+  if (endpoints.size === 0 && previous !== undefined)
+    return withOnly(
+      previous,
+      previous.endpoints.filter((one) => failing.has(keyOf(one))),
+    );
   const [protocol = ""] = protocols.size === 1 ? protocols : [];
   return {
     name,
@@ -206,6 +237,9 @@ export function serviceOf(name: string, instances: readonly Instance[]): Discove
     endpoints: [...endpoints].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, one]) => one),
   };
 }
+
+const keyOf = ({ address, port }: DiscoveredEndpoint): string =>
+  `${address} ${String(port).padStart(5, "0")}`;
 
 function endpointOf({
   address,

@@ -35,6 +35,8 @@ const FAILOVER_GRACE_MS = 15_000;
 /** Consul's own limits for meta. */
 const META_VALUE_CHARS_MAX = 512;
 const META_LABELS_MAX = 32;
+/** Consul rejects a larger weight. */
+const WEIGHT_MAX = 65_535;
 /** Limit on the rejections in the log and the status. */
 const REJECTIONS_MAX = 20;
 const NODE_PREFIX = "ironmesh-";
@@ -313,7 +315,9 @@ function registrationOf(
   const hash = createHash("sha256")
     .update(`${namespace}/${workload} ${address} ${port}`)
     .digest("hex");
-  return { id: `ironmesh-${name}-${hash.slice(0, 12)}`, service: name, address, port, tags, meta };
+  const id = `ironmesh-${name}-${hash.slice(0, 12)}`;
+  const weight = Math.min(endpoint.weight, WEIGHT_MAX);
+  return { id, service: name, address, port, tags, meta, weight };
 }
 
 function namesOf(text: string): readonly string[] {

@@ -7,6 +7,7 @@
 
 import {
   type DiscoveredEndpoint,
+  type DiscoveredPort,
   type DiscoveredService,
   sourceOf,
 } from "../../agent/api/operator/discovered.ts";
@@ -90,12 +91,9 @@ function draftOf(
   service: DiscoveredService,
   declared: ReadonlyMap<string, Declared>,
 ): Draft {
-  const { name, protocol, namespace = NAMESPACE } = service;
-  const numbers = [...new Set(service.endpoints.map(({ port }) => port))].sort((a, b) => a - b);
-  const implied = [...new Set([ANY_PORT, ...numbers.slice(0, DISCOVERED_PORTS_MAX)])];
-  const listed = service.ports ?? implied.map((port) => ({ port, name: "", protocol }));
+  const { name, namespace = NAMESPACE } = service;
   const ports = new Map(
-    listed.map((one) => [
+    portsOf(service).map((one) => [
       isUdpPort(one) ? `${one.port}/udp` : one.port,
       { ...one, from: titleOf(service) },
     ]),
@@ -110,6 +108,18 @@ function draftOf(
     ports,
     endpoints: service.endpoints.map((one) => endpointOf(one, namespace, declared.get(keyOf(one)))),
   };
+}
+
+/** The service's ports: those that it lists, or else those that its endpoints imply. */
+export function portsOf({
+  ports,
+  endpoints,
+  protocol,
+}: DiscoveredService): readonly DiscoveredPort[] {
+  if (ports !== undefined) return ports;
+  const numbers = [...new Set(endpoints.map(({ port }) => port))].sort((a, b) => a - b);
+  const implied = new Set([ANY_PORT, ...numbers.slice(0, DISCOVERED_PORTS_MAX)]);
+  return [...implied].map((port) => ({ port, name: "", protocol }));
 }
 
 function endpointOf(

@@ -24,6 +24,8 @@ export interface Instance {
   readonly weight: number;
   /** The worst status of all its checks. Passing if it has none. */
   readonly status: "passing" | "warning" | "critical";
+  /** An operator has put it or its node into maintenance mode (`consul maint`). */
+  readonly isInMaintenance: boolean;
 }
 
 export interface NodeRegistration {
@@ -38,6 +40,8 @@ export interface ServiceRegistration {
   readonly port: number;
   readonly tags: readonly string[];
   readonly meta: { readonly [name: string]: string };
+  /** Its weight while its checks pass, from 1 to 65,535. */
+  readonly weight: number;
 }
 export interface CheckRegistration {
   readonly checkId: string;
@@ -58,7 +62,7 @@ const serviceShape = z.object({
 const instanceShape = z.object({
   Node: z.object({ Node: z.string(), Address: z.string() }),
   Service: serviceShape,
-  Checks: z.array(z.object({ Status: z.string() })),
+  Checks: z.array(z.object({ CheckID: z.string(), Status: z.string() })),
 });
 const nodeShape = z.array(z.object({ Node: z.string(), Address: z.string(), Meta: metaShape }));
 const nodeServicesShape = z
@@ -67,6 +71,9 @@ const nodeServicesShape = z
   })
   .nullish();
 const checksShape = z.array(z.object({ Node: z.string(), Status: z.string() }));
+
+/** The ids of the critical checks by which Consul implements maintenance mode. */
+const MAINTENANCE_CHECK = /^(_node_maintenance$|_service_maintenance:)/;
 
 export class ConsulCatalogApi {
   readonly #client: ConsulClient;
@@ -156,13 +163,14 @@ export class ConsulCatalogApi {
       { node },
       (body) => Object.values(this.#parse(nodeServicesShape, body ?? undefined)?.Services ?? {}),
     );
-    return response.value.map(({ ID, Service, Address, Port, Tags, Meta }) => ({
+    return response.value.map(({ ID, Service, Address, Port, Tags, Meta, Weights }) => ({
       id: ID,
       service: Service,
       address: Address,
       port: Port,
       tags: Tags ?? [],
       meta: Meta ?? {},
+      weight: Weights?.Passing ?? 1,
     }));
   }
 
@@ -175,26 +183,33 @@ export class ConsulCatalogApi {
     what: { readonly service?: ServiceRegistration; readonly check?: CheckRegistration },
   ): Promise<void> {
     const { service, check } = what;
-    await this.#client.execute(
-      "register in the catalog",
-      (consul) => consul.catalog.register.bind(consul.catalog) as unknown as Call,
-      {
-        node: node.node,
-        address: node.address,
-        nodemeta: node.nodeMeta,
-        ...(service === undefined ? {} : { service }),
-        ...(check === undefined ? {} : { check: { ...check, node: node.node } }),
+    await this.#client.put("register in the catalog", "/catalog/register", {
+      Node: node.node,
+      Address: node.address,
+      NodeMeta: node.nodeMeta,
+      Service: service && {
+        ID: service.id,
+        Service: service.service,
+        Address: service.address,
+        Port: service.port,
+        Tags: service.tags,
+        Meta: service.meta,
+        Weights: { Passing: service.weight, Warning: 1 },
       },
-    );
+      Check: check && {
+        Node: node.node,
+        CheckID: check.checkId,
+        Name: check.name,
+        Status: check.status,
+        Output: check.output,
+      },
+    });
   }
 
   /** Deregisters a service, or without `serviceId` the node and everything on it. */
   async deregister(node: string, serviceId?: string): Promise<void> {
-    await this.#client.execute(
-      "deregister from the catalog",
-      (consul) => consul.catalog.deregister.bind(consul.catalog) as unknown as Call,
-      { node, ...(serviceId === undefined ? {} : { serviceid: serviceId }) },
-    );
+    const body = { Node: node, ServiceID: serviceId };
+    await this.#client.put("deregister from the catalog", "/catalog/deregister", body);
   }
 
   #query<T>(
@@ -239,5 +254,6 @@ function instanceOf({ Node, Service, Checks }: z.infer<typeof instanceShape>): I
     meta: Service.Meta ?? {},
     weight: status === "warning" ? Warning : Passing,
     status,
+    isInMaintenance: Checks.some(({ CheckID }) => MAINTENANCE_CHECK.test(CheckID)),
   };
 }

@@ -99,7 +99,7 @@ test("a service or node that the token may not write blocks no other, is named, 
       services: new Map(
         names.map((id) => [
           id,
-          { id, service: id, address: "10.0.0.1", port: 80, tags: [], meta: {} },
+          { id, service: id, address: "10.0.0.1", port: 80, tags: [], meta: {}, weight: 1 },
         ]),
       ),
     },

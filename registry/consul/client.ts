@@ -293,12 +293,18 @@ export class ConsulClient {
     for (const agent of this.#agents.values()) agent.destroy();
   }
 
-  /** Runs any other call of the package, with this client's timeout and failure mapping. */
-  async execute(what: string, pick: (consul: Consul) => Call, options: Options): Promise<unknown> {
-    return await this.#plain(what, pick(this.#consul), options);
+  /**
+   * Sends `body` as JSON to a path below `/v1`. The package's own calls silently drop the fields
+   * that they do not know, such as a check's output and a service's weights.
+   */
+  async put(what: string, path: string, body: object): Promise<void> {
+    const consul = this.#consul as unknown as { _put: Call };
+    const { token } = this.#current.credentials;
+    const headers = token === undefined ? {} : { "x-consul-token": token };
+    await this.#plain(what, consul._put.bind(consul), { path, headers, type: "json", body });
   }
 
-  /** Like execute(), for reads, which may be blocking queries. */
+  /** Runs any other read of the package, with this client's timeout and failure mapping. */
   async query<T>(
     what: string,
     pick: (consul: Consul) => Call,

@@ -132,6 +132,7 @@ const PAY = {
     hosts: ["vm-1"],
     serviceAccount: "pay",
     process: { user: "pay" },
+    weight: 7,
     services: [{ name: "pay", ports: [{ port: 80, targetPort: 9080, protocol: "HTTP" }] }],
   },
 };
@@ -204,7 +205,7 @@ const JOBS = [
   },
 ];
 
-test("the mesh's services appear in Consul with meta and the health of their agent", async () => {
+test("the mesh's services appear in Consul with meta, weights and the health of their agent", async () => {
   const documents = [...JOBS, PAY];
   expect((await operate("POST", "/v1/apply", { documents })).status).toBe(200);
   await untilEndpoints("jobs.example.com", "10.0.0.1");
@@ -216,10 +217,12 @@ test("the mesh's services appear in Consul with meta and the health of their age
   expect(await inConsul("jobs.example.com")).toEqual([]);
   expect(healthy[0]).toMatchObject({
     Node: { Node: "ironmesh-vm-1" },
+    Checks: [{ Output: "connected to a config server" }],
     Service: {
       Address: "10.0.0.1",
       Port: 9080,
       Tags: ["v1"],
+      Weights: { Passing: 7 },
       Meta: {
         "ironmesh-workload": "pay-v1",
         "ironmesh-service-account": "pay",
@@ -262,16 +265,23 @@ test("a Consul instance under a declared service's name gets no traffic", async 
   expect(endpoints.get("pay.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.1"]);
 });
 
-test("a Consul that restarts with services missing removes no service from the mesh", async () => {
-  const before = endpoints.get("later.default.mesh");
+test("a Consul that restarts removes no instance from the mesh", async () => {
   await consul.kill();
   await consul.resume();
-  for (const id of ["later-1", "sign-1", "web-1"])
-    await consul.request("PUT", `/v1/agent/service/deregister/${id}`);
   await register("after", "after-1", "10.0.0.13", 1);
   await untilEndpoints("after.default.mesh", "10.0.0.13");
-  expect(endpoints.get("later.default.mesh")).toEqual(before ?? []);
   expect(endpoints.get("sign.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.12"]);
+});
+
+test("a service's last instance gets no traffic in maintenance mode, or once it is deregistered", async () => {
+  for (const path of ["/v1/agent/service/maintenance/after-1", "/v1/agent/maintenance"]) {
+    await consul.request("PUT", `${path}?enable=true`);
+    await untilEndpoints("after.default.mesh");
+    await consul.request("PUT", `${path}?enable=false`);
+    await untilEndpoints("after.default.mesh", "10.0.0.13");
+  }
+  await consul.request("PUT", "/v1/agent/service/deregister/after-1");
+  await untilEndpoints("after.default.mesh");
 });
 
 test("a deleted service is removed from Consul, and so are the leftovers of an earlier server", async () => {
