@@ -60,7 +60,7 @@ export interface Snapshot {
   readonly failClosed?: readonly FailClosedResource[] | undefined;
 }
 
-/** See agent/policy/lookup/snapshot-parts.ts. No service in a part has a UDP port, blocks of addresses or a wildcard host. */
+/** See agent/policy/lookup/snapshot-parts.ts. No service in a part is headless, or has a UDP port, blocks of addresses or a wildcard host. */
 export interface SnapshotParts {
   /** Its rows are of type Part. */
   readonly table: PackedTable;
@@ -105,8 +105,8 @@ export interface Service {
   readonly namespace: string;
   /**
    * All names of the service, canonical name first, in lower case and without a trailing dot. Bare
-   * names are as this host resolves them. DNS resolves them if the service has a virtual IP, which
-   * a ServiceEntry's `*.x` never has.
+   * names are as this host resolves them. DNS resolves them if the service has a virtual IP or
+   * `instances`. A ServiceEntry's `*.x` has neither.
    */
   readonly names: readonly string[];
   readonly vip4: string | undefined;
@@ -115,6 +115,16 @@ export interface Service {
   readonly addresses?: readonly string[] | undefined;
   /** CIDR blocks that identify this service if the address belongs to no other. */
   readonly blocks?: readonly string[] | undefined;
+  /**
+   * Set if the name also exists outside the mesh. Traffic to an undeclared port of its virtual IPs
+   * then passes through, to the DNS addresses of `host` or to those of its endpoints.
+   */
+  readonly undeclaredPorts?: "host" | "endpoints" | undefined;
+  /**
+   * Set for a headless service, which has no virtual IP. Its names resolve to these addresses.
+   * `host` is the mesh host at the address, or empty.
+   */
+  readonly instances?: readonly { readonly host: string; readonly address: string }[] | undefined;
   /** True for a ServiceEntry of location MESH_EXTERNAL. */
   readonly isExternal: boolean;
   /**

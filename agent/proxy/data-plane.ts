@@ -27,7 +27,7 @@ import {
   inboundFor,
   violatesStrictMtls,
 } from "./context/arrival.ts";
-import { clusterView, originalView } from "./context/cluster-view.ts";
+import { clusterView, originalView, undeclaredPortView } from "./context/cluster-view.ts";
 import { ContainerCallers } from "./context/container-callers.ts";
 import { entersDirectly, ownEndpointAt, resolveDestination } from "./context/destination.ts";
 import type { FilterChain } from "./context/http-filter.ts";
@@ -129,6 +129,8 @@ export class DataPlane implements ProxyContext {
     );
     const ports = inboundNames(snapshot);
     this.clusters.refresh((identity, current) => {
+      if (current.undeclared !== undefined)
+        return undeclaredPortView(view, identity, this.context.names, current.undeclared);
       const cluster = clustersByKey.get(clusterKeyOf(current));
       // The original destination is not a known endpoint. Drop its entry; later traffic creates a
       // new one with the same limits.
@@ -203,11 +205,11 @@ export class DataPlane implements ProxyContext {
    * Checks a destination that is neither a service nor an endpoint, and rejects the connection if
    * it is not allowed. Such a destination is external, unless the kernel would deliver it to this
    * host, which would bypass the listening workload's policy. Virtual IPs are local routes, so
-   * those without a service are rejected. A declared port is protected on every address of the
+   * those that pass nothing through are rejected. A declared port is protected on every address of the
    * host, including addresses that no snapshot lists (a second address on lo, or one just added).
    */
   #isReachable(stream: Stream, view: MeshView, original: OriginalDestination): boolean {
-    if (isVirtual(original.address)) {
+    if (view.isMeshOnly(original.address)) {
       this.refuse(stream, "no_service", { destination: original });
       return false;
     }
@@ -410,9 +412,20 @@ export class DataPlane implements ProxyContext {
     stream.reset();
   }
 
-  passThrough(client: ClientView, original: OriginalDestination): UpstreamCluster {
-    const view = passThroughView(original);
-    return this.clusters.get(client.identity, view.name, () => view);
+  passThrough(
+    { mesh, identity }: ClientView,
+    original: OriginalDestination,
+    from?: string,
+  ): UpstreamCluster {
+    const { address, port } = original;
+    if (!isVirtual(address)) {
+      const view = passThroughView(original);
+      return this.clusters.get(identity, view.name, () => view);
+    }
+    const to = { address, port, isFromHost: from !== undefined && mesh.isOwnAddress(from) };
+    return this.clusters.get(identity, `undeclared ${address} ${port} ${to.isFromHost}`, () =>
+      undeclaredPortView(mesh, identity, this.context.names, to),
+    );
   }
 
   toOriginal(
@@ -420,7 +433,7 @@ export class DataPlane implements ProxyContext {
     cluster: Cluster,
     original: OriginalDestination,
   ): UpstreamCluster | undefined {
-    if (isVirtual(original.address) || client.mesh.ownPortAt(original) !== undefined)
+    if (client.mesh.isMeshOnly(original.address) || client.mesh.ownPortAt(original) !== undefined)
       return undefined;
     const key = `${clusterKeyOf(cluster)} ${original.address} ${original.port}`;
     return this.clusters.get(client.identity, key, () =>

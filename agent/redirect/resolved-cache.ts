@@ -19,7 +19,8 @@ export class ResolvedCache {
 
   /** Call once the agent serves this snapshot's names. Flushes if they changed. */
   update({ services, parts }: Pick<Snapshot, "services" | "parts">): void {
-    const names = `${services.flatMap((service) => service.names)}${parts?.names ?? ""}`;
+    const hosts = services.flatMap(({ instances = [] }) => instances.map(({ host }) => host));
+    const names = `${services.flatMap((service) => service.names)}${hosts}${parts?.names ?? ""}`;
     if (names === this.#names) return;
     this.#names = names;
     this.flush();

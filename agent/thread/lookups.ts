@@ -3,8 +3,8 @@ import { SeededRandom } from "../base/clock.ts";
 import type { Network } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
 import type { SeriesTable } from "../observe/metrics/series.ts";
+import { HostsFile } from "../os/host/hosts-file.ts";
 import type { Loop } from "../os/loop/loop.ts";
-import { isLocalAddress } from "../os/netlink/route.ts";
 import type { ResolutionEvent } from "../policy/resolved-hosts.ts";
 import { lookUp } from "../proxy/dns/lookup.ts";
 import { DnsRefresher } from "../proxy/dns/refresher.ts";
@@ -17,18 +17,19 @@ export function startLookups(
   { metrics, report }: LookupsDeps,
 ): DnsRefresher {
   const deps = { forwarders: forwardersOf(loop, network), timers: loop.wheel, randomId };
+  const hostsFile = new HostsFile();
   return new DnsRefresher(
     config, // read at each query
     {
       lookUp: (question, done) =>
-        lookUp(question, config.resolvers, deps, (outcome) => {
+        lookUp({ ...question, isOutsideMesh: true }, config.resolvers, deps, (outcome) => {
           metrics.counter("ironmesh_dns_lookups_total", { outcome: outcome.is }).add();
           done(outcome);
         }),
+      staticAddresses: (name) => hostsFile.addressesOf(name),
       timers: loop.wheel,
       random: new SeededRandom(config.seed),
       nowMs: () => loop.nowMs(),
-      isLocalAddress: (address) => isLocalAddress(loop, address),
       report,
     },
   );

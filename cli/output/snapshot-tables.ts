@@ -22,7 +22,8 @@ export function servicesTable({ services }: Snapshot): Table {
     columns: ["service", "virtual ip", "ports", "names"],
     rows: services.map((service) => [
       service.host,
-      [service.vip4, service.vip6].filter((vip) => vip !== undefined).join(" ") || "-",
+      [service.vip4, service.vip6].filter((vip) => vip !== undefined).join(" ") ||
+        (service.instances === undefined ? "-" : "headless"),
       service.ports.map(({ port, protocol }) => `${port}/${protocol}`).join(" "),
       service.names.slice(1).join(" "),
     ]),

@@ -105,6 +105,7 @@ function draftOf(
     isDiscovered: true,
     source: sourceOf(service),
     ...(service.source === undefined ? {} : { isForeign: true }),
+    ...(service.isHeadless === undefined ? {} : { isHeadless: true }),
     ports,
     endpoints: service.endpoints.map((one) => endpointOf(one, namespace, declared.get(keyOf(one)))),
   };

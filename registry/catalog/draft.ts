@@ -16,6 +16,7 @@ export interface Draft {
   /** Matched only by its TLS server name (SNI). It has no virtual IP. */
   isNameOnly?: boolean;
   /** See CatalogService. */
+  isHeadless?: true;
   readonly isDiscovered?: true;
   readonly isForeign?: true;
   /** The discovery source, for a service that no resource declares. */

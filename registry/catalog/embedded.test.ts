@@ -165,3 +165,21 @@ test("a host that took over a dead host's address is listed before it, so agents
   const endpoints = found.ok ? found.value.endpoints.get("reviews.default.mesh") : [];
   expect(endpoints?.map((one) => one.host)).toEqual(["other", "new", "dead"]);
 });
+
+test("a headless service has no virtual IP, lists hosts that are not ready, and warns a Workload that disagrees", () => {
+  const peers = { name: "peers", ports: [{ port: 9080, protocol: "HTTP" }] };
+  const probe = { tcpSocket: { port: 9080 } };
+  const found = view(
+    [
+      workload("v1", { hosts: ["a"], probe, services: [HTTP, { ...peers, headless: true }] }),
+      workload("v2", { hosts: ["b"], services: [peers] }),
+    ],
+    [host("a", "10.0.0.1"), host("b", "10.0.0.2")],
+  );
+  if (!found.ok) throw new Error("refused");
+  const { services, endpoints, warnings } = found.value;
+  expect(services[0]).toMatchObject({ name: "peers", vip4: "", vip6: "", isHeadless: true });
+  expect(endpoints.get("peers.default.mesh")?.map((one) => one.host)).toEqual(["a", "b"]);
+  expect(endpoints.get("reviews.default.mesh")).toEqual([]);
+  expect(warnings).toMatchObject([{ document: "Workload default/v2", path: "spec.services[0]" }]);
+});

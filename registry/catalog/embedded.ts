@@ -25,7 +25,7 @@ export class EmbeddedCatalog implements Catalog {
     const gathered = gather(input);
     if (gathered.errors.length > 0) return err(gathered.errors);
     const { drafts, warnings } = gathered;
-    const addressed = [...drafts.values()].filter(({ isNameOnly }) => isNameOnly !== true);
+    const addressed = [...drafts.values()].filter((one) => !one.isNameOnly && !one.isHeadless);
     const hosts = addressed.map(({ host }) => host);
     const allocation = allocateVirtualIps(
       input.reservations,
@@ -139,6 +139,7 @@ const serviceOf = (draft: Draft, index: number | undefined): CatalogService => (
   vip6: index === undefined ? "" : vip6Of(index),
   ...(draft.isDiscovered === undefined ? {} : { isDiscovered: draft.isDiscovered }),
   ...(draft.isForeign === undefined ? {} : { isForeign: draft.isForeign }),
+  ...(draft.isHeadless === undefined ? {} : { isHeadless: draft.isHeadless }),
   ports: [...draft.ports.values()]
     .sort((a, b) => a.port - b.port || Number(isUdpPort(a)) - Number(isUdpPort(b)))
     .map(({ port, name, protocol }) => ({ port, name, protocol })),
@@ -152,6 +153,8 @@ function gather(input: CatalogInput): Gathered {
   const { unready = new Set<string>() } = input;
   const gathered: Gathered = { drafts: new Map(), errors: [], warnings: [], networks, unready };
   for (const document of workloads) addWorkload(gathered, document, hosts);
+  if ([...gathered.drafts.values()].some(({ isHeadless }) => isHeadless))
+    for (const document of workloads) warnAboutMixedHeadless(gathered, document);
   for (const document of input.resources) {
     if (document.kind !== "ServiceEntry") continue;
     addServiceEntry(gathered, document);
@@ -207,8 +210,24 @@ function addWorkload(
     for (const port of service.ports) {
       addPort(gathered, draft, document, { ...port, number: port.port });
     }
+    if (service.headless === true) draft.isHeadless = true;
     draft.endpoints.push(...(endpoints[i] ?? []));
   }
+}
+
+function warnAboutMixedHeadless({ drafts, warnings }: Gathered, document: ResourceDocument): void {
+  for (const [i, { name, headless }] of (readWorkload(document).services ?? []).entries())
+    if (
+      headless !== true &&
+      drafts.get(serviceHostOf(name, document.metadata.namespace))?.isHeadless
+    )
+      warnings.push({
+        document: titleOf(document),
+        path: `spec.services[${i}]`,
+        reason:
+          "has no virtual IP, because another Workload declares it `headless`: write the same in both",
+        severity: "warning",
+      });
 }
 
 function placementOf(
@@ -226,17 +245,19 @@ function placementOf(
   )
     return known;
   const warnings: Problem[] = [];
-  const ready = spec.hosts.filter((name, i) => {
+  const placed = spec.hosts.filter((name, i) => {
     const reason = noEndpointReason(hosts.get(name), name, `${namespace}/${spec.serviceAccount}`);
-    if (reason === undefined) return isReady(document, spec, hosts.get(name), gathered);
+    if (reason === undefined) return true;
     const path = `spec.hosts[${i}]`;
     warnings.push({ document: titleOf(document), path, reason, severity: "warning" });
     return false;
   });
-  const endpoints = (spec.services ?? []).map(({ ports }) =>
+  const ready = placed.filter((name) => isReady(document, spec, hosts.get(name), gathered));
+  // The members of a headless service must find each other before any of them is ready.
+  const endpoints = (spec.services ?? []).map(({ ports, headless }) =>
     endpointsOn(
       document,
-      ready,
+      headless === true ? placed : ready,
       hosts,
       ports.map((port) => ({ ...port, number: port.port })),
     ),

@@ -31,6 +31,7 @@ export const kubernetesService = z.object({
   metadata,
   spec: z.object({
     type: z.string().optional(),
+    clusterIP: z.string().optional(),
     ipFamilies: listOf(z.string()),
     selector: z.record(z.string(), z.string()).default({}),
     ports: listOf(
@@ -107,6 +108,7 @@ function serviceOf(
     name,
     namespace: into ?? namespace,
     protocol: "",
+    ...(spec.clusterIP === "None" ? { isHeadless: true } : {}),
     ports: ports.map(({ port: number, name: portName, protocol, appProtocol }) =>
       describePort(number, {
         name: portName,

@@ -47,6 +47,14 @@ test("each slice has its own target port, and a dual-stack pod counts once", () 
   ]);
 });
 
+test("a Service without a cluster IP is headless", () => {
+  const { services } = partOf(
+    [service("a", { clusterIP: "None" }), service("b", { clusterIP: "10.96.0.5" })],
+    [],
+  );
+  expect(services.map(({ isHeadless }) => isHeadless)).toEqual([true, undefined]);
+});
+
 test("terminating pods get traffic only while no pod is ready", () => {
   const others = [
     pod("10.1.0.2", { ready: false, serving: true }),

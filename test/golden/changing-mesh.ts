@@ -145,6 +145,7 @@ export class ChangingMesh {
       ...(this.#rarely({ workloadSelector: { labels: { app: this.#pick(...NAMES) } } }) ?? own),
       resolution: this.#pick("STATIC", "STATIC", "NONE"),
       ...this.#rarely({ resolution: "DNS", endpoints: [{ address: "db.example.org" }] }),
+      ...this.#rarely({ resolution: "DNS", endpoints: [{ address: this.#host() }] }),
       addresses: this.#rarely([this.#pick("10.0.0.6", "10.0.0.6", "10.0.0.4/30")], 3),
       exportTo: this.#rarely(["."]),
     });

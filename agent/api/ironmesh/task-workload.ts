@@ -52,7 +52,7 @@ export const taskWorkloadSpec = fields({
   serviceAccount: dnsLabel.describe(
     "The identity of the selected tasks. A task gets it only on a host that is granted it (`meshctl grant`).",
   ),
-  services: servicesWith(servicePort)
+  services: servicesWith(servicePort, {})
     .optional()
     .describe("Services that the tasks back. Default: none, they only call others."),
   copyLabels: list(nonEmpty)

@@ -12,8 +12,14 @@ interface ServicePort {
 
 export const servicePortNumber = port.describe("Port that clients connect to.");
 
-/** A list of services with distinct names. Each has at least one port, and no port twice. */
-export function servicesWith<Port extends ServicePort>(servicePort: z.ZodType<Port>) {
+/**
+ * A list of services with distinct names. Each has at least one port, no port twice, and the fields
+ * of `more`.
+ */
+export function servicesWith<Port extends ServicePort, More extends z.ZodRawShape>(
+  servicePort: z.ZodType<Port>,
+  more: More,
+) {
   const ports = list(servicePort).check(
     across((all, report) => {
       if (all.length === 0) report("must not be empty");
@@ -30,9 +36,11 @@ export function servicesWith<Port extends ServicePort>(servicePort: z.ZodType<Po
     ports: ports.describe(
       "Ports of the service that this workload backs. The same number may be used for both TCP and UDP, as for DNS.",
     ),
+    ...more,
   });
   return list(service).check(
-    across((services, report) => {
+    across((all, report) => {
+      const services = all as readonly { readonly name: string }[];
       services.forEach((s, i) => {
         if (services.findIndex((t) => t.name === s.name) !== i)
           report(`is declared twice: \`${s.name}\``, i, "name");

@@ -112,6 +112,13 @@ const servicePort = fields({
   }),
 );
 
+const headless = z
+  .boolean()
+  .optional()
+  .describe(
+    "The service's names resolve to the addresses of its hosts, ready or not, and HOST.NAME.NAMESPACE.mesh to that of one host. For programs that bind to their own name or connect to each peer, such as ZooKeeper. Connections get mTLS and policies, but no routes or load balancing. Default false: the names resolve to a virtual IP.",
+  );
+
 export const workloadSpec = fields({
   hosts: list(nonEmpty)
     .check(
@@ -151,7 +158,21 @@ export const workloadSpec = fields({
     .describe(
       "Where the app listens: on the host's addresses (`host`, the default) or only on 127.0.0.1 or ::1 (`loopback`).",
     ),
-  services: servicesWith(servicePort)
+  services: servicesWith(servicePort, { headless })
+    .check(
+      across((services, report) => {
+        for (const [i, { headless: isHeadless, ports }] of services.entries())
+          for (const [at, { port: number, targetPort = number }] of ports.entries())
+            if (isHeadless === true && targetPort !== number)
+              report(
+                "must equal `port` in a headless service, whose clients dial the app's own port",
+                i,
+                "ports",
+                at,
+                "targetPort",
+              );
+      }),
+    )
     .optional()
     .describe("Services that the workload backs. Default: none, so it is only a client."),
   ports: z

@@ -24,6 +24,8 @@ export interface DiscoveredService {
    * Absent: port 80 routes to every endpoint, and each endpoint's own port routes to that endpoint.
    */
   readonly ports?: readonly DiscoveredPort[];
+  /** As in CatalogService. */
+  readonly isHeadless?: true;
   /** Ready endpoints only. */
   readonly endpoints: readonly DiscoveredEndpoint[];
   /** The Mesos framework or Nomad namespace that owns the name. */

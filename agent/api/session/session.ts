@@ -144,6 +144,8 @@ export interface CatalogService {
   readonly isDiscovered?: true;
   /** Its source is not the registry's Consul, so it gets `NAME.service.consul` only if no other service has that name. */
   readonly isForeign?: true;
+  /** It has no virtual IP. Its names resolve to the addresses of its endpoints. */
+  readonly isHeadless?: true;
   readonly ports: readonly {
     readonly port: number;
     readonly name: string;

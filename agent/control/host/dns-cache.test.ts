@@ -1,9 +1,11 @@
 // Tests the cache of resolved endpoint host names.
 import { expect, test } from "bun:test";
-import { endpoint } from "../../../test/support/mesh/mesh-fixture.ts";
+import { endpoint, service } from "../../../test/support/mesh/mesh-fixture.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { SharedSlots } from "../../base/slots.ts";
 import { ADDRESSES_PER_NAME_MAX, type NameLookup } from "../../policy/clusters.ts";
+import { keysOf } from "../../policy/lookup/snapshot-parts.ts";
+import { withRows } from "../../policy/packed-table.ts";
 import type { ResolvedHost } from "../../policy/resolved-hosts.ts";
 import { DnsCache, STALE_MS_MAX, WILDCARD_NAMES_MAX } from "./dns-cache.ts";
 
@@ -31,7 +33,10 @@ function setUp(lookup: NameLookup = LOOKUP) {
     drop: (name) => requests.push(`drop ${name}`),
     publish: (names) => updates.push(...names),
   });
-  cache.update({ endpoints: [endpoint(0, { id: `${NAME}:8080`, address: NAME, lookup })] });
+  cache.update({
+    services: [],
+    endpoints: [endpoint(0, { id: `${NAME}:8080`, address: NAME, lookup })],
+  });
   const resolveTo = (addresses: readonly string[], refused: readonly string[] = []): void =>
     cache.onLookupEvent({
       is: "resolved",
@@ -113,7 +118,8 @@ test("a first failure is published, so that waiting clients stop waiting", () =>
 test("a name that is unused or has no endpoint is removed everywhere", () => {
   for (const forget of [
     ({ cache }: ReturnType<typeof setUp>) => cache.onLookupEvent({ is: "unused", name: NAME }),
-    ({ cache }: ReturnType<typeof setUp>) => cache.update({ endpoints: [endpoint(0)] }),
+    ({ cache }: ReturnType<typeof setUp>) =>
+      cache.update({ services: [], endpoints: [endpoint(0)] }),
   ]) {
     const one = setUp();
     one.cache.used(NAME);
@@ -143,14 +149,26 @@ test("names under a wildcard are resolved on demand, up to a limit", () => {
   const { cache, requests, updates } = setUp();
   const wild = endpoint(1, { address: "*.example", lookup: { takes: "first" } });
   const named = endpoint(0, { address: NAME, lookup: LOOKUP });
-  cache.update({ endpoints: [wild, named] });
+  cache.update({ services: [], endpoints: [wild, named] });
   for (const name of ["a.example", "example", "a..example", "a.other"]) cache.used(name);
   expect(requests).toEqual(["want a.example"]);
   for (let i = 0; i < WILDCARD_NAMES_MAX + 10; i++) cache.used(`n${i}.example`);
   expect(cache.wanted).toHaveLength(WILDCARD_NAMES_MAX);
   cache.used(NAME);
   expect(cache.wanted).toContain(NAME);
-  cache.update({ endpoints: [named] });
+  cache.update({ services: [], endpoints: [named] });
   expect(cache.wanted).toEqual([NAME]);
   expect(updates.at(-1)?.positions).toBeUndefined();
+});
+
+test("the host of a service whose undeclared ports pass through is resolved, also from a packed part", () => {
+  const { cache, requests } = setUp();
+  const passing = (host: string) => service({ host, undeclaredPorts: "host" });
+  const part = { services: [passing("packed.example")], clusters: [], endpoints: [], hides: [] };
+  const table = withRows(undefined, [], [{ id: 0, keys: keysOf(part), value: part }]);
+  const parts = { table, viewers: [], limited: [], httpPorts: [], tlsPorts: [], names: 0 };
+  const services = [passing("core.example"), service({ host: "closed.example" })];
+  cache.update({ services, endpoints: [], parts });
+  for (const name of ["core", "packed", "closed"]) cache.used(`${name}.example`);
+  expect(requests).toEqual(["want core.example", "want packed.example"]);
 });

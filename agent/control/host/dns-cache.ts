@@ -5,7 +5,7 @@ import type { DnsNameStatus } from "../../api/session/admin.ts";
 import type { Log } from "../../base/log.ts";
 import type { Slots } from "../../base/slots.ts";
 import { ADDRESSES_PER_NAME_MAX, type Endpoint, slotsFrom } from "../../policy/clusters.ts";
-import { PART_KEYS, type Part } from "../../policy/lookup/snapshot-parts.ts";
+import { labelOf, PART_KEYS, type Part } from "../../policy/lookup/snapshot-parts.ts";
 import { isNameBelow } from "../../policy/match/hosts.ts";
 import { idsAt, idsOf, type PackedTable, readRow } from "../../policy/packed-table.ts";
 import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
@@ -49,6 +49,8 @@ export class DnsCache {
   readonly #entries = new Map<string, CacheEntry>();
   /** The snapshot's endpoints, keyed by host name. */
   #endpoints: ReadonlyMap<string, readonly Endpoint[]> = new Map();
+  /** The hosts of services whose undeclared ports pass through to that name's addresses. */
+  #passing: ReadonlySet<string> = new Set();
   #packed: PackedTable | undefined;
   /** The wildcard names (`*.x`) among them. */
   #patterns: readonly string[] = [];
@@ -60,7 +62,8 @@ export class DnsCache {
   /**
    * Call before the threads receive the snapshot, so that the names they request are already known.
    */
-  update({ endpoints, parts }: Pick<Snapshot, "endpoints" | "parts">): void {
+  update({ services, endpoints, parts }: Pick<Snapshot, "services" | "endpoints" | "parts">): void {
+    this.#passing = new Set(passingHosts(services));
     this.#packed = parts?.table;
     const byName = new Map<string, Endpoint[]>();
     for (const endpoint of endpoints) {
@@ -91,11 +94,18 @@ export class DnsCache {
     return endpoints.filter(({ lookup }) => lookup !== undefined);
   }
 
-  /** Whether an endpoint has this name, or a wildcard that covers it. */
+  /** Whether an endpoint or a service has this name. */
+  #isNamed(name: string): boolean {
+    if (this.#passing.has(name) || this.#endpointsOf(name).length > 0) return true;
+    const table = this.#packed;
+    if (table === undefined) return false;
+    const parts = idsAt(table, labelOf(name)).flatMap((id) => readRow<Part>(table, id) ?? []);
+    return parts.some(({ services }) => passingHosts(services).includes(name));
+  }
+
+  /** Whether the snapshot has this name, or a wildcard that covers it. */
   #isConfigured(name: string): boolean {
-    return (
-      this.#endpointsOf(name).length > 0 || this.#patterns.some((one) => isNameBelow(one, name))
-    );
+    return this.#isNamed(name) || this.#patterns.some((one) => isNameBelow(one, name));
   }
 
   /** Called when a data thread uses the name. */
@@ -103,7 +113,7 @@ export class DnsCache {
     if (!this.#isConfigured(name)) return; // from an outdated snapshot
     if (!this.#entries.has(name)) {
       // Clients choose the names under a wildcard, so their number needs a limit.
-      const isUnderWildcard = this.#endpointsOf(name).length === 0;
+      const isUnderWildcard = !this.#isNamed(name);
       if (isUnderWildcard && this.#entries.size >= WILDCARD_NAMES_MAX) return;
       this.#entries.set(name, emptyEntry());
     }
@@ -228,6 +238,9 @@ export class DnsCache {
     });
   }
 }
+
+const passingHosts = (services: Snapshot["services"]): string[] =>
+  services.flatMap(({ host, undeclaredPorts }) => (undeclaredPorts === "host" ? host : []));
 
 const emptyEntry = (): CacheEntry => ({
   addressTable: Array.from({ length: ADDRESSES_PER_NAME_MAX }, () => undefined),

@@ -77,7 +77,7 @@ test("the upstream servers of systemd-resolved are captured too, without fallbac
   watch.check();
   expect(changes).toMatchObject([
     {
-      resolvers: host.ofResolved,
+      resolvers: ["127.0.0.53", ...host.ofResolved],
       fallbackResolvers: [],
       captured: ["127.0.0.53", ...host.ofResolved],
     },

@@ -96,9 +96,8 @@ function namesOf(
     resolver.startsWith("127.") || resolver === "::1" || addresses.includes(resolver);
   const others = listed.filter((one) => !isLocal(one));
   return {
-    // Avoid local resolvers: one may forward to the agent, which would then resolve its own query
-    // to a virtual IP.
-    resolvers: others.length > 0 ? others : ofResolved.length > 0 ? ofResolved : listed,
+    // A local resolver may forward to the agent, and so return a virtual IP. The next ones then apply.
+    resolvers: [...new Set([...listed, ...ofResolved])],
     // No fallback under systemd-resolved, because each of its servers may serve different domains.
     fallbackResolvers: ofResolved.length > 0 ? [] : others,
     searchDomains,

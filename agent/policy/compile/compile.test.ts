@@ -77,9 +77,9 @@ test("the hosts of a DNS ServiceEntry are resolved, and unresolvable endpoints a
   expect(dialled("c.example")).toEqual([["w.example:6432", 3, "all"], fixed]);
   expect(dialled("d.example")).toEqual([fixed]);
   expect(problems.map(({ document, reason }) => `${document} ${reason}`)).toEqual([
-    "ServiceEntry default/c leaves out endpoint reviews.default.mesh: it is a mesh name, which the host's resolver cannot resolve",
     "ServiceEntry default/d leaves out endpoint w.example: it is a host name, which needs resolution DNS",
     "ServiceEntry default/d leaves out endpoint reviews.default.mesh: it is a host name, which needs resolution DNS",
+    "c.example leaves out reviews.default.mesh: no other mesh service has that name and one of the endpoint's ports",
   ]);
 });
 

@@ -32,6 +32,8 @@ import { AutoPassthrough } from "./services/auto-passthrough.ts";
 import { BackendTlsPolicies } from "./services/backend-tls.ts";
 import { Clusters } from "./services/clusters.ts";
 import { DestinationRules } from "./services/destination-rules.ts";
+import { instancesOf, warnAboutHeadlessRoutes } from "./services/headless.ts";
+import { withMeshNamesResolved } from "./services/mesh-name-endpoints.ts";
 import { Networks } from "./services/networks.ts";
 import { PeerAuthentications } from "./services/peer-authentication.ts";
 import { collectServices, type PortSource, type ServiceSource } from "./services/services.ts";
@@ -109,7 +111,8 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
   const problems = new ProblemList(work);
   const sources = sortSources(input.resources, problems);
   const namespaces = clientNamespaces(input.host.name, sources);
-  const services = withNamesBelow(collectServices(input, sources, problems, namespaces), sources);
+  const declared = collectServices(input, sources, problems, namespaces);
+  const services = withNamesBelow(withMeshNamesResolved(declared, problems), sources);
   const hosts = new HostResolver(services);
   const { rootNamespace, trustDomain } = input.mesh;
   const peerAuthentications = new PeerAuthentications(
@@ -187,6 +190,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       clusters,
     }),
   );
+  warnAboutHeadlessRoutes(compiledServices, problems);
   const serving = { ...sources, KubernetesGateway: servedGateways(sources, problems) };
   const workloads = compileWorkloads({
     host,
@@ -322,6 +326,8 @@ function compileServices(
     vip6: source.vip6,
     ...(source.addresses.length === 0 ? {} : { addresses: source.addresses }),
     ...(source.blocks.length === 0 ? {} : { blocks: source.blocks }),
+    ...(source.undeclaredPorts === undefined ? {} : { undeclaredPorts: source.undeclaredPorts }),
+    ...(source.isHeadless === undefined ? {} : { instances: instancesOf(source) }),
     isExternal: source.isExternal,
     ...(source.within === undefined ? {} : { within: source.within }),
     ports: source.ports.map((port) => compilePort(port, viewsOf(i, port))),

@@ -14,7 +14,8 @@ export interface Split {
  * These services must stay in the core. The data path finds them by more than a name or an address,
  * and the redirect rules depend on them.
  */
-export const staysInCore = ({ within, blocks, ports }: Service): boolean =>
+export const staysInCore = ({ within, blocks, instances, ports }: Service): boolean =>
+  instances !== undefined ||
   within !== undefined ||
   blocks !== undefined ||
   ports.some(({ protocol, takesAll }) => protocol === "udp" || takesAll === true);

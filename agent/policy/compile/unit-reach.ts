@@ -6,6 +6,7 @@
 import { isKindWith, type KindWith, kindOf } from "../../api/kinds.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import type { UnitBody } from "../../api/session/session.ts";
+import { ipFamily } from "../../base/net/ip-text.ts";
 import { labelOf } from "../lookup/snapshot-parts.ts";
 import { type Labels, labelsMatch } from "../match/labels.ts";
 
@@ -76,8 +77,9 @@ function ofCustomKind(
     case "DestinationRule":
       return ofRule(at("host"));
     case "ServiceEntry":
-      // Routes and policies of the Gateway API name a ServiceEntry by the resource's name.
-      return ofRule([metadata.name, at("hosts")]);
+      // Routes and policies of the Gateway API name a ServiceEntry by the resource's name. An
+      // endpoint may name another service.
+      return ofRule([metadata.name, at("hosts"), textsIn(at("address")).filter(isName)]);
     case "Gateway":
     case "KubernetesGateway": {
       const passesAll = at("mode").includes("AUTO_PASSTHROUGH");
@@ -92,6 +94,8 @@ function ofCustomKind(
     }
   }
 }
+
+const isName = (address: string): boolean => ipFamily(address) === 0;
 
 function ofRoute(spec: unknown): Reach {
   const parents = valuesAt(spec, ["parentRefs"]).flat() as readonly { readonly kind?: unknown }[];

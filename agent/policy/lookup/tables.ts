@@ -4,7 +4,7 @@
 
 import { SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
 import { hostLabel, parseServerName } from "../../api/session/mesh-wire.ts";
-import { isLoopback } from "../../base/net/ip-text.ts";
+import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
 import { formatListenAddress } from "../../base/net/listen-address.ts";
 import { addressesOf, type Endpoint } from "../clusters.ts";
 import { defaultHttpRoute, defaultTcpRoute } from "../default-route.ts";
@@ -143,6 +143,13 @@ export class Tables {
   serviceAt(address: string, port: number): ServiceAt | undefined {
     const service = this.#serviceAt(address);
     return service === undefined ? undefined : portOf(this.snapshot, service, port, false);
+  }
+
+  /** Returns the service of a virtual IP, if traffic to its undeclared ports passes through. */
+  passingServiceAt(address: string): Service | undefined {
+    if (!isVirtual(address)) return undefined;
+    const service = this.snapshot.services[this.#serviceAt(address) ?? -1];
+    return service?.undeclaredPorts === undefined ? undefined : service;
   }
 
   /** Like serviceAt(), for UDP. */

@@ -26,6 +26,13 @@ import { PROBE_TIMEOUT_MS, probe, ROUND_MS } from "./probe.ts";
 /** Number of endpoints probed concurrently. */
 const CONCURRENT_PROBES = 3;
 
+/** A check waits this long for a name's first resolution, which is less than a SYN's first timeout. */
+const LOOKUP_WAIT_MS = 800;
+const LOOKUP_POLL_MS = 16;
+
+/** `unresolved`: the targets depend on a host name that is still being resolved. */
+type Dials = readonly DialTarget[] | "unresolved" | undefined;
+
 /** One running check of a destination, and the requests that arrived after it started. */
 interface Round {
   readonly startMs: number;
@@ -66,13 +73,17 @@ export class ConnectChecker {
     });
   }
 
-  #check(call: PendingConnect, done: OnConnectResult): void {
+  #check(call: PendingConnect, done: OnConnectResult, waitedMs = 0): void {
     const isElsewhere = call.isLocal || this.#isOfContainer(call);
     const dials = isElsewhere ? this.#dialsFrom(call) : this.#dialsOfApp(call);
     // No firewall rule can return "unreachable" to a remote client.
     const report: OnConnectResult = (result) =>
       done(result === "unreachable" && !call.isLocal ? "refused" : result);
-    if (dials === undefined) report("up");
+    if (dials === "unresolved" && waitedMs < LOOKUP_WAIT_MS)
+      this.#proxy.deps.wheel.after(LOOKUP_POLL_MS, () =>
+        this.#check(call, done, waitedMs + LOOKUP_POLL_MS),
+      );
+    else if (dials === undefined || dials === "unresolved") report("up");
     else if (dials.length === 0) report("refused");
     else
       new EndpointScan(
@@ -115,7 +126,7 @@ export class ConnectChecker {
    * Returns the targets of which at least one must listen. Undefined: the agent responds itself, or
    * cannot check.
    */
-  #dialsFrom(call: PendingConnect): readonly DialTarget[] | undefined {
+  #dialsFrom(call: PendingConnect): Dials {
     const { view } = this.#proxy;
     const { to } = call;
     if (view === undefined) return undefined;
@@ -128,22 +139,29 @@ export class ConnectChecker {
       const target = endpointPlan(client, destination.endpoint, to.address)?.pinned;
       return target && this.#dialsTo([target]);
     }
-    if (isVirtual(to.address)) return [];
-    return client.outboundPolicy === "registry_only" ? undefined : [originalOf(call)];
+    if (view.isMeshOnly(to.address)) return [];
+    return client.outboundPolicy === "registry_only"
+      ? undefined
+      : this.#dialsOfOriginal(client, call);
   }
 
-  #dialsOfPort(
-    client: ClientView,
-    port: ServicePort,
-    call: PendingConnect,
-  ): readonly DialTarget[] | undefined {
+  #dialsOfOriginal(client: ClientView, call: PendingConnect): Dials {
+    const { from, to } = call;
+    if (!isVirtual(to.address)) return [originalOf(call)];
+    const cluster = this.#proxy.passThrough(client, to, from.address);
+    cluster.pick([]); // starts or continues the resolution of its name
+    return cluster.isAwaitingNames ? "unresolved" : this.#dialsTo(cluster.view.targets);
+  }
+
+  #dialsOfPort(client: ClientView, port: ServicePort, call: PendingConnect): Dials {
     const destinations = destinationsOf(client, port);
     const targets = new Set<Target>();
     for (const { cluster: index } of destinations ?? []) {
       const cluster = index === undefined ? undefined : client.cluster(index);
       if (index === undefined || cluster === undefined || cluster.isAwaitingNames) return undefined;
       const known = client.mesh.snapshot.clusters[index];
-      if (known !== undefined && goesToOriginal(known, call.to)) return [originalOf(call)];
+      if (known !== undefined && goesToOriginal(known, call.to))
+        return this.#dialsOfOriginal(client, call);
       for (const target of cluster.view.targets) targets.add(target);
     }
     // A route may have no endpoints on purpose. An HTTP client then gets an error response.

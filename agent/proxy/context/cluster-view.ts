@@ -6,7 +6,7 @@ import type { DialTarget, OriginalDestination, PlainTarget } from "../../base/ne
 import type { Cluster, Endpoint } from "../../policy/clusters.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import { ownRoute } from "../../policy/lookup/own-route.ts";
-import type { InboundAt } from "../../policy/lookup/tables.ts";
+import type { InboundAt, Tables } from "../../policy/lookup/tables.ts";
 import { isNameBelow } from "../../policy/match/hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { groupsFor } from "../../resilience/localities.ts";
@@ -15,11 +15,14 @@ import { UpstreamPreamble } from "../connection/upstream-preamble.ts";
 import { HashKey } from "../upstream/hash-key.ts";
 import { Target } from "../upstream/http-upstream.ts";
 import { ALPN_HBONE, ALPN_HTTP, ALPN_OPAQUE } from "../upstream/mesh-alpn.ts";
-import { unknownEndpointAt } from "../upstream/pass-through.ts";
-import type { ClusterView, RequestVariant } from "../upstream/view.ts";
+import { passThroughView, unknownEndpointAt } from "../upstream/pass-through.ts";
+import type { ClusterView, RequestVariant, UndeclaredPort } from "../upstream/view.ts";
+import { realAddressesOf } from "./real-addresses.ts";
 
 interface Mesh {
   readonly snapshot: Snapshot;
+  readonly tables: Tables;
+  isOwnAddress(address: string): boolean;
   /** Returns the declared port of this host that the kernel would deliver to. */
   ownPortAt(destination: OriginalDestination, isUdp?: boolean): InboundAt | undefined;
 }
@@ -135,7 +138,7 @@ function targetsOf(
     else if (endpoint.lookup === undefined) targets.push(targetOf(endpoint, by));
     else {
       names.add(endpoint.address);
-      addLookedUp(targets, endpoint, hostNames, by);
+      addLookedUp(targets, endpoint, lookedUp(mesh, cluster, endpoint, hostNames), by);
     }
   }
   return { targets, names: [...names] };
@@ -163,8 +166,8 @@ export const goesToOriginal = (
   (endpoints.length === 0 || (original !== undefined && !isVirtual(original.address)));
 
 /**
- * Returns the view of an ORIGINAL_DST cluster whose only target is the client's original
- * destination.
+ * Returns the view of an ORIGINAL_DST cluster whose target is the client's original
+ * destination. A virtual IP stands for its name's real addresses on other hosts.
  */
 export function originalView(
   mesh: Mesh,
@@ -179,16 +182,57 @@ export function originalView(
     const by = dialSettings(mesh, cluster, identity, variant);
     const { serverName } = by.plain.tls ?? {};
     const differs = differsOf(cluster, at);
+    const { addresses, names } = isVirtual(original.address)
+      ? realAddressesOf(mesh.tables, hostNames, original.address)
+      : { addresses: [original.address], names: [] };
+    const endpoints = addresses
+      .filter((address) => address === original.address || !mesh.isOwnAddress(address))
+      .map((address) => unknownEndpointAt({ address, port: original.port }));
     return {
       ...view,
       serverName,
       differs,
       only,
-      targets: [targetOf(only, by)],
+      targets: endpoints.map((endpoint) => targetOf(endpoint, by)),
+      lookups: names.length === 0 ? undefined : { names, renew: () => at(variant) },
       outlier: undefined,
     };
   };
   return at(undefined);
+}
+
+/**
+ * Returns the view for an undeclared port of a virtual IP. Its targets are the name's real
+ * addresses, in order of priority, so that a client's connections reach the same machine. Each is
+ * dialled as if the client had dialled it: a workload's port gets mTLS and its policies.
+ */
+export function undeclaredPortView(
+  mesh: Mesh,
+  identity: string,
+  hostNames: ResolvedHosts,
+  undeclared: UndeclaredPort,
+): ClusterView {
+  const { tables, snapshot } = mesh;
+  const { address: vip, port, isFromHost } = undeclared;
+  const view = passThroughView(undeclared);
+  const by = { identity, plain: {}, connectTimeoutMs: view.limits.connectTimeoutMs };
+  const { addresses, names } = realAddressesOf(tables, hostNames, vip);
+  const endpoints = addresses.flatMap((address) => {
+    const plain = unknownEndpointAt({ address, port });
+    if (mesh.ownPortAt(plain) !== undefined) return withLocalPolicy(mesh, plain, {}) ?? [];
+    if (mesh.isOwnAddress(address)) return isFromHost ? plain : [];
+    const known = tables.endpointsAt(address, port).map((at) => snapshot.endpoints[at]);
+    return { ...(known.find((one) => one?.mesh !== undefined) ?? plain), address };
+  });
+  const renew = (): ClusterView => undeclaredPortView(mesh, identity, hostNames, undeclared);
+  return {
+    ...view,
+    name: `PassthroughCluster|${tables.passingServiceAt(vip)?.host ?? vip}:${port}`,
+    undeclared,
+    targets: endpoints.map((endpoint) => targetOf(endpoint, by)),
+    groups: endpoints.map((_, at) => ({ priority: at, weight: 1, positions: [at] })),
+    lookups: names.length === 0 ? undefined : { names, renew },
+  };
 }
 
 function dialSettings(
@@ -230,7 +274,7 @@ function dialSettings(
 function withLocalPolicy(
   mesh: Mesh,
   endpoint: Endpoint | undefined,
-  { tls }: Cluster,
+  { tls }: Pick<Cluster, "tls">,
 ): Endpoint | undefined {
   if (endpoint === undefined || endpoint.mesh !== undefined || endpoint.lookup !== undefined)
     return endpoint;
@@ -240,13 +284,36 @@ function withLocalPolicy(
   return route && { ...endpoint, mesh: route };
 }
 
+/**
+ * Returns the endpoints at a host name's addresses. Those on this host are subject to its policies.
+ * Two of them are left out: a name that the client chose, which could bypass the host's firewall,
+ * and a port of a gateway, which would forward to itself.
+ */
+function lookedUp(
+  mesh: Mesh,
+  cluster: Cluster,
+  endpoint: Endpoint,
+  hostNames: ResolvedHosts,
+): Endpoint[] {
+  return endpointsAt(endpoint, hostNames.find(endpoint.address)).flatMap((found) => {
+    if (!mesh.isOwnAddress(found.address)) return found;
+    if (cluster.goesByName === true || isGatewayPort(mesh.snapshot, found)) return [];
+    return withLocalPolicy(mesh, { ...found, lookup: undefined }, cluster) ?? [];
+  });
+}
+
+const isGatewayPort = (
+  { gateways = [], udpGateways = [] }: Snapshot,
+  { port, isUdp }: Endpoint,
+): boolean => (isUdp === true ? udpGateways : gateways).some(({ at }) => at.appPort === port);
+
 function addLookedUp(
   targets: Target[],
   endpoint: Endpoint,
-  hostNames: ResolvedHosts,
+  all: readonly Endpoint[],
   by: DialSettings,
 ): void {
-  for (const found of endpointsAt(endpoint, hostNames.find(endpoint.address))) {
+  for (const found of all) {
     // If two names resolve to the same address, the first wins.
     if (targets.some((one) => one.endpoint.id === found.id)) continue;
     // If a name is a single endpoint, key it by the name, so that its connections survive address

@@ -39,8 +39,20 @@ export function resolveDestination(
   if (endpoint !== undefined && client !== undefined && isOutOfScope(client, { address, port }))
     return { is: "unknown" };
   if (endpoint !== undefined) return { is: "endpoint", endpoint };
-  const around = isVirtual(address) ? undefined : tables.fallbackService(address, port);
+  const around = isVirtual(address)
+    ? wildcardAbove(view, { address, port })
+    : tables.fallbackService(address, port);
   return around === undefined ? { is: "unknown" } : serviceInScope(view, around, client);
+}
+
+/** A ServiceEntry for one name leaves the name's other ports to the wildcard that covers it. */
+function wildcardAbove(
+  { tables }: MeshView,
+  { address, port }: OriginalDestination,
+): ServiceAt | undefined {
+  const { host, undeclaredPorts } = tables.passingServiceAt(address) ?? {};
+  if (host === undefined || undeclaredPorts !== "host") return undefined;
+  return tables.serviceByHost(host, port) ?? tables.serviceByServerName(host, port);
 }
 
 type ResolvedService = Extract<ResolvedDestination, { readonly is: "service" }>;

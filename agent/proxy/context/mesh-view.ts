@@ -188,12 +188,21 @@ export class MeshView {
    * are local too, but they denote services.
    */
   ownPortAt({ address, port }: OriginalDestination, isUdp = false): InboundAt | undefined {
-    const { tables, snapshot } = this;
+    const { tables } = this;
     const at = isUdp ? tables.udpInboundAt(address, port) : tables.inboundAt(address, port);
-    if (at === undefined) return undefined;
-    const isOwn =
-      snapshot.host.addresses.includes(address) || this.#clusterCache.isLocalAddress(address);
-    return isOwn && !isVirtual(address) ? at : undefined;
+    return at !== undefined && this.isOwnAddress(address) && !isVirtual(address) ? at : undefined;
+  }
+
+  /** True if the kernel would deliver to this host. */
+  isOwnAddress(address: string): boolean {
+    return (
+      this.snapshot.host.addresses.includes(address) || this.#clusterCache.isLocalAddress(address)
+    );
+  }
+
+  /** True for a virtual IP that passes nothing through (Service.undeclaredPorts). */
+  isMeshOnly(address: string): boolean {
+    return isVirtual(address) && this.tables.passingServiceAt(address) === undefined;
   }
 
   /**

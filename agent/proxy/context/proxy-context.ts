@@ -95,11 +95,14 @@ export interface ProxyContext {
    * reset is sent, so a client that sees the reset can already read the new count.
    */
   refuse(stream: Stream, reason: RefusalReason, what: Refused): void;
-  /** Returns a plaintext cluster for an original destination that the mesh does not know. */
-  passThrough(client: ClientView, original: OriginalDestination): UpstreamCluster;
+  /**
+   * Returns a plaintext cluster for an original destination that the mesh does not know. For a
+   * virtual IP, see undeclaredPortView(); `from` is the client's address.
+   */
+  passThrough(client: ClientView, original: OriginalDestination, from?: string): UpstreamCluster;
   /**
    * Like passThrough(), but with the name and limits of `cluster`. Returns undefined for virtual
-   * IPs, which lead nowhere, and for declared local ports, whose policies must not be bypassed.
+   * IPs that lead nowhere, and for declared local ports, whose policies must not be bypassed.
    */
   toOriginal(
     client: ClientView,

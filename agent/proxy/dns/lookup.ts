@@ -2,6 +2,7 @@
 // valid response is final, even a negative one. As in libc, a resolver that fails (SERVFAIL,
 // REFUSED, timeout, malformed response) is skipped.
 import type { Timers } from "../../base/clock.ts";
+import { isVirtual } from "../../base/net/ip-text.ts";
 import {
   type AddressType,
   type LookedUp,
@@ -23,9 +24,16 @@ export type LookupOutcome =
   /** All resolvers failed. `reason` describes the last failure. */
   | { readonly is: "failed"; readonly reason: string };
 
+export interface Question {
+  readonly name: string;
+  readonly type: AddressType;
+  /** Skips a resolver that returns a virtual IP. It has forwarded the query to an agent. */
+  readonly isOutsideMesh?: boolean;
+}
+
 /** Calls `done` exactly once, possibly synchronously. */
 export function lookUp(
-  { name, type }: { readonly name: string; readonly type: AddressType },
+  { name, type, isOutsideMesh = false }: Question,
   resolvers: readonly string[],
   deps: LookupDeps,
   done: (outcome: LookupOutcome) => void,
@@ -42,7 +50,9 @@ export function lookUp(
       next: () => tryResolver(index + 1, "udp", `${resolver} does not answer`),
       done: (message) => {
         const read = readLookup(message, name, type);
-        if (read.ok) done({ is: "resolved", found: read.value, resolver });
+        if (read.ok && isOutsideMesh && read.value.addresses.some(isVirtual))
+          tryResolver(index + 1, "udp", `${resolver} answers with a virtual IP`);
+        else if (read.ok) done({ is: "resolved", found: read.value, resolver });
         else if (read.error === "truncated" && transport === "udp")
           tryResolver(index, "tcp", reason);
         else tryResolver(index + 1, "udp", `${resolver} answers ${read.error}`);

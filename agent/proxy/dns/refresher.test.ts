@@ -29,6 +29,8 @@ function watching(
   options: {
     hasIpv6?: boolean;
     resolvers?: readonly string[];
+    searchDomains?: readonly string[];
+    hostsFile?: Readonly<Record<string, readonly string[]>>;
     always?: (query: Query) => void;
   } = {},
 ) {
@@ -65,14 +67,19 @@ function watching(
   });
   const deps = { forwarders: { open }, timers: clock, randomId: () => id++ };
   const watch = new DnsRefresher(
-    { hasIpv6: options.hasIpv6 ?? false },
+    { hasIpv6: options.hasIpv6 ?? false, searchDomains: options.searchDomains ?? [] },
     {
       lookUp: (question, done) =>
-        lookUp(question, options.resolvers ?? ["10.0.0.53", "10.0.0.54"], deps, done),
+        lookUp(
+          { ...question, isOutsideMesh: true },
+          options.resolvers ?? ["10.0.0.53", "10.0.0.54"],
+          deps,
+          done,
+        ),
       timers: clock,
       random: new SeededRandom(1),
       nowMs: () => clock.nowMs(),
-      isLocalAddress: (address) => address === "10.0.0.1",
+      staticAddresses: (name) => options.hostsFile?.[name] ?? [],
       report: (news) => results.push(news),
     },
   );
@@ -230,18 +237,53 @@ test("a dropped name is not queried again, and its pending response is ignored",
 });
 
 test("forbidden addresses are dropped, each with a reason", () => {
-  const found = ["127.0.0.1", "192.0.2.1", "10.0.0.1", "240.240.0.3"].map((ip) => a("x", ip));
+  const found = ["127.0.0.1", "192.0.2.1", "240.0.0.3"].map((ip) => a("x", ip));
   const { results, watch } = watching({ always: (one) => one.respond(found) });
   watch.want("x");
   expect(results).toMatchObject([
     {
       addresses: ["192.0.2.1"],
-      refused: [
-        "127.0.0.1: loopback",
-        "10.0.0.1: this host itself",
-        "240.240.0.3: reserved, or a virtual address of a mesh",
-      ],
+      refused: ["127.0.0.1: loopback", "240.0.0.3: reserved, or a virtual address of a mesh"],
     },
+  ]);
+});
+
+test("a resolver that returns a virtual IP is skipped, because it forwards to an agent", () => {
+  const always = (one: Query) =>
+    one.respond([a("x", one.resolver === "10.0.0.53" ? "240.240.0.3" : "192.0.2.1")]);
+  const { results, watch } = watching({ always });
+  watch.want("x");
+  expect(results).toMatchObject([{ addresses: ["192.0.2.1"], resolver: "10.0.0.54" }]);
+});
+
+test("a name in /etc/hosts needs no query, may be loopback, and is blocked by 0.0.0.0", () => {
+  const hostsFile = { local: ["0:0::1", "127.0.1.1", "junk"], blocked: ["0.0.0.0"] };
+  const { query: queries, results, watch } = watching({ hostsFile, hasIpv6: true });
+  for (const name of Object.keys(hostsFile)) watch.want(name);
+  expect(queries).toEqual([]);
+  expect(results).toMatchObject([
+    { addresses: ["127.0.1.1", "::1"], resolver: "/etc/hosts" },
+    { addresses: [], refused: ["0.0.0.0: no host"] },
+  ]);
+});
+
+test("search domains come before a name without a dot and after any other, and a failure ends the search", () => {
+  const search = (name: string, known: string, failing?: string) => {
+    const always = (one: Query): void =>
+      one.name === failing
+        ? one.fail()
+        : one.respond(one.name === known ? [a(known, "192.0.2.1")] : []);
+    const searchDomains = ["one.test", "two.test"];
+    const { query, results, watch } = watching({ always, searchDomains, resolvers: ["10.0.0.53"] });
+    watch.want(name);
+    return [query.map((one) => one.name).join(" "), results[0]];
+  };
+  const found = (name: string) => ({ name, addresses: ["192.0.2.1"] });
+  expect(search("db", "db")).toMatchObject(["db.one.test db.two.test db", found("db")]);
+  expect(search("db.eu", "db.eu.one.test")).toMatchObject(["db.eu db.eu.one.test", found("db.eu")]);
+  expect(search("db", "db.two.test", "db.one.test")).toMatchObject([
+    "db.one.test",
+    { is: "failed" },
   ]);
 });
 

@@ -1,11 +1,14 @@
 // Keeps the host names of endpoints resolved while they are in use on this host. A name is resolved
 // again when its TTL expires, or with exponential backoff after a failure. One thread does this for
-// the whole agent; it reports the results and stores no addresses.
+// the whole agent; it reports the results and stores no addresses. It resolves a name as libc does
+// by default: by /etc/hosts, then by DNS with the search domains (resolv.conf(5), ndots:1).
 //
 //   unknown --want--> resolving --result, failure--> waiting --due--> resolving
 //                                                       `--due, and unused--> unknown
 import { Backoff } from "../../base/backoff.ts";
 import type { Random, Timer, Timers } from "../../base/clock.ts";
+import { isIpv6Text, isLoopback } from "../../base/net/ip-text.ts";
+import { canonicalAddress } from "../../policy/match/address-block.ts";
 import type { ResolutionEvent } from "../../policy/resolved-hosts.ts";
 import type { AddressType } from "../../protocol/dns-lookup.ts";
 import type { LookupOutcome } from "./lookup.ts";
@@ -27,6 +30,9 @@ export const WATCHED_NAMES_MAX = 1_024;
 /** Maximum names resolved concurrently. Others wait in a queue. */
 export const LOOKUPS_AT_ONCE_MAX = 32;
 
+/** RFC 1035 2.3.4, as text. */
+const NAME_CHARS_MAX = 253;
+
 export interface DnsRefresherDeps {
   lookUp(
     question: { name: string; type: AddressType },
@@ -35,7 +41,8 @@ export interface DnsRefresherDeps {
   readonly timers: Timers;
   readonly random: Random;
   nowMs(): number;
-  isLocalAddress(address: string): boolean;
+  /** The addresses of a name in /etc/hosts. */
+  staticAddresses(name: string): readonly string[];
   report(result: ResolutionEvent): void;
 }
 
@@ -47,14 +54,22 @@ interface Watched {
   isOver: boolean;
 }
 
+/** May change at any time; it is read for each lookup. */
+export interface DnsRefresherConfig {
+  readonly hasIpv6: boolean;
+  readonly searchDomains: readonly string[];
+}
+
+type Result = Exclude<ResolutionEvent, { readonly is: "unused" }>;
+
 export class DnsRefresher {
-  readonly #config: { readonly hasIpv6: boolean };
+  readonly #config: DnsRefresherConfig;
   readonly #deps: DnsRefresherDeps;
   readonly #watched = new Map<string, Watched>();
   readonly #waiting: Watched[] = [];
   #inFlight = 0;
 
-  constructor(config: { readonly hasIpv6: boolean }, deps: DnsRefresherDeps) {
+  constructor(config: DnsRefresherConfig, deps: DnsRefresherDeps) {
     this.#config = config;
     this.#deps = deps;
   }
@@ -103,23 +118,57 @@ export class DnsRefresher {
       return;
     }
     this.#inFlight++;
+    const { name } = watched;
+    const done = (result: Result): void => this.#onResolved(watched, result);
+    const listed = this.#fromHostsFile(name);
+    if (listed !== undefined) {
+      done(listed);
+      return;
+    }
+    const searched = this.#config.searchDomains
+      .map((domain) => `${name}.${domain}`)
+      .filter(({ length }) => length <= NAME_CHARS_MAX);
+    this.#search(name, name.includes(".") ? [name, ...searched] : [...searched, name], done);
+  }
+
+  /** Only root writes the file, so it may name loopback. `0.0.0.0` there blocks a name. */
+  #fromHostsFile(name: string): Result | undefined {
+    const all = this.#deps.staticAddresses(name).flatMap((one) => canonicalAddress(one) ?? []);
+    const six = this.#config.hasIpv6 ? all.filter(isIpv6Text) : [];
+    const found = [...all.filter((one) => !isIpv6Text(one)), ...six];
+    if (found.length === 0) return undefined;
+    const usable = screened(found, (one) => (isLoopback(one) ? undefined : unusableAddress(one)));
+    const source = { ttlSeconds: LOOKUP_TTL_SECONDS_MIN, resolver: "/etc/hosts" };
+    return { is: "resolved", name, ...usable, ...source };
+  }
+
+  /**
+   * Tries the candidates until one has addresses. A failure ends the search, so that an outage of
+   * one zone does not move the name to another machine.
+   */
+  #search(
+    name: string,
+    [candidate = name, ...others]: readonly string[],
+    done: (result: Result) => void,
+  ): void {
     const outcomes: LookupOutcome[] = [];
     const families: readonly AddressType[] = this.#config.hasIpv6 ? ["A", "AAAA"] : ["A"];
     families.forEach((type, i) => {
-      this.#deps.lookUp({ name: watched.name, type }, (outcome) => {
+      this.#deps.lookUp({ name: candidate, type }, (outcome) => {
         outcomes[i] = outcome;
-        if (families.every((_, at) => outcomes[at] !== undefined))
-          this.#onResolved(watched, outcomes);
+        if (!families.every((_, at) => outcomes[at] !== undefined)) return;
+        const isAbsent = outcomes.every((one) => one.is === "resolved" && !hasFound(one));
+        if (isAbsent && others.length > 0) this.#search(name, others, done);
+        else done(this.#mergeOutcomes(name, outcomes));
       });
     });
   }
 
-  #onResolved(watched: Watched, outcomes: readonly LookupOutcome[]): void {
+  #onResolved(watched: Watched, result: Result): void {
     this.#inFlight--;
     const next = this.#waiting.shift();
     if (next !== undefined) this.#resolve(next);
     if (watched.isOver) return;
-    const result = this.#mergeOutcomes(watched.name, outcomes);
     this.#deps.report(result);
     if (result.is === "failed") this.#resolveAfter(watched, watched.backoff.nextMs());
     else {
@@ -144,31 +193,30 @@ export class DnsRefresher {
    * Merges the results of both families. A failure of one counts only if the other has no address,
    * because many resolvers always fail for AAAA.
    */
-  #mergeOutcomes(
-    name: string,
-    outcomes: readonly LookupOutcome[],
-  ): Exclude<ResolutionEvent, { readonly is: "unused" }> {
+  #mergeOutcomes(name: string, outcomes: readonly LookupOutcome[]): Result {
     const responses = outcomes.filter((one) => one.is === "resolved");
     const found = responses.flatMap((one) => one.found.addresses);
     const failed = outcomes.find((one) => one.is === "failed");
     const [first] = responses;
     if (first === undefined || (found.length === 0 && failed !== undefined))
       return { is: "failed", name, reason: failed?.reason ?? "" };
-    const refused: string[] = [];
-    const addresses = found.filter((address) => {
-      const why = unusableAddress(address, this.#deps.isLocalAddress);
-      if (why !== undefined) refused.push(`${address}: ${why}`);
-      return why === undefined;
-    });
     // Use the shortest TTL of the responses with addresses, or of all responses if none has any.
     const relevant = found.length === 0 ? responses : responses.filter(hasFound);
     const reportedTtl = Math.min(...relevant.map((one) => one.found.ttlSeconds));
     const most = found.length === 0 ? ABSENT_TTL_SECONDS_MAX : LOOKUP_TTL_SECONDS_MAX;
     const ttlSeconds = Math.min(most, Math.max(LOOKUP_TTL_SECONDS_MIN, reportedTtl));
     const resolver = (relevant[0] ?? first).resolver;
-    return { is: "resolved", name, addresses, refused, ttlSeconds, resolver };
+    return { is: "resolved", name, ...screened(found, unusableAddress), ttlSeconds, resolver };
   }
 }
+
+/** Splits addresses into the usable ones, and the forbidden ones with their reasons. */
+const screened = (found: readonly string[], whyNot: (address: string) => string | undefined) => ({
+  addresses: found.filter((address) => whyNot(address) === undefined),
+  refused: found.flatMap((address) =>
+    whyNot(address) === undefined ? [] : `${address}: ${whyNot(address)}`,
+  ),
+});
 
 const hasFound = (one: Extract<LookupOutcome, { readonly is: "resolved" }>): boolean =>
   one.found.addresses.length > 0;

@@ -26,7 +26,7 @@ function setUp(hasIpv6 = true, fallbackResolvers = RESOLVERS) {
   const names = new DnsServer(
     { fallbackResolvers, searchDomains: ["corp.example"], hasIpv6 },
     {
-      resolveName: (name) => (name === "reviews" ? REVIEWS : "not_ours"),
+      resolveName: (name) => (name === "reviews" ? Object.values(REVIEWS) : "not_ours"),
       timers: clock,
       randomId: () => id++,
       forwarders: {
@@ -110,14 +110,36 @@ describe("names of the mesh", () => {
     };
     const external = { ...service, names: ["api.example.org"], vip4: undefined, vip6: undefined };
     const resolve = namesOf({ services: [service, external] });
-    expect(resolve("reviews")).toEqual(REVIEWS);
+    expect(resolve("reviews")).toEqual(Object.values(REVIEWS));
     expect(resolve("api.example.org")).toBe("not_ours");
   });
 
   test("of the host's own services resolve to addresses that a program can listen on", () => {
     const own = { ...service(), names: ["server"], vip4: "240.240.0.1", vip6: "2001:2::1" };
     const resolve = namesOf({ services: [own], workloads: [serverWorkload()] });
-    expect(resolve("server")).toEqual({ vip4: "240.240.0.1", vip6: undefined });
+    expect(resolve("server")).toEqual(["240.240.0.1"]);
+  });
+
+  test("of a service that no local client can see are left to the resolvers", () => {
+    const unseen = { ...service(), names: ["git.example.com"], isUnseen: true as const };
+    expect(namesOf({ services: [unseen] })("git.example.com")).toBe("not_ours");
+  });
+
+  test("of a headless service resolve to its hosts, and each host has qualified names", () => {
+    const names = ["zk.default.mesh", "zk.default", "zk.service.consul", "zk"];
+    const instances = [
+      { host: "One", address: "10.0.0.1" },
+      { host: "two", address: "fd00::2" },
+    ];
+    const headless = { ...service(), names, vip4: undefined, vip6: undefined, instances };
+    const entry = { ...service(), names: ["two.zk.default"], vip4: "240.240.0.1", vip6: undefined };
+    const resolve = namesOf({ services: [headless, entry] });
+    expect(resolve("zk")).toEqual(["10.0.0.1", "fd00::2"]);
+    expect(resolve("one.zk.default")).toEqual(["10.0.0.1"]);
+    expect(resolve("two.zk.default.mesh")).toEqual(["fd00::2"]);
+    expect(resolve("two.zk.default")).toEqual(["240.240.0.1"]);
+    for (const name of ["one.zk", "one.zk.service.consul", "three.zk.default.mesh"])
+      expect(resolve(name)).toBe("not_ours");
   });
 });
 

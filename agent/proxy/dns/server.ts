@@ -4,14 +4,14 @@
 import type { Timers } from "../../base/clock.ts";
 import { labelOf, type Part } from "../../policy/lookup/snapshot-parts.ts";
 import { idsAt, type PackedTable, readRow } from "../../policy/packed-table.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { Service, Snapshot } from "../../policy/snapshot.ts";
 import { type DnsQuery, parseQuery, writeResponse } from "../../protocol/dns.ts";
 import { DnsExchange, type Forwarders, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
 import { ZoneNames } from "./zone-names.ts";
 
 /**
- * TTL of a service's virtual IP. The address is stable, so this only determines how fast a new or
- * deleted name is noticed.
+ * TTL of a mesh name. It determines how fast a new or deleted name, or a change among the hosts of
+ * a headless service, is noticed.
  */
 export const MESH_NAME_TTL_SECONDS = 5;
 /**
@@ -27,10 +27,8 @@ export const SOLE_RESOLVER_TIMEOUT_MS = 10_000;
 const HEADER_BYTES = 12;
 const NXDOMAIN = 3;
 
-export interface ServiceAddresses {
-  readonly vip4: string | undefined;
-  readonly vip6: string | undefined;
-}
+/** Of both families. */
+type ServiceAddresses = readonly string[];
 /** `name` is lower case, without a trailing dot. */
 export type ResolveName = (name: string) => ServiceAddresses | "not_ours";
 
@@ -158,9 +156,14 @@ export class DnsServer {
       this.#forward({ ...pending, reply: exists });
       return;
     }
-    const vip6 = this.#config.hasIpv6 ? addresses.vip6 : undefined;
-    const address = query.type === "A" ? addresses.vip4 : vip6;
-    const found = address === undefined ? [] : [address];
+    const isIpv6 = query.type === "AAAA";
+    const all =
+      isIpv6 && !this.#config.hasIpv6
+        ? []
+        : addresses.filter((one) => one.includes(":") === isIpv6);
+    // Most programs dial the first address, so the responses begin at a random one.
+    const first = all.length > 1 ? this.#deps.randomId() % all.length : 0;
+    const found = [...all.slice(first), ...all.slice(0, first)];
     if (!isAppended) fromMesh(found);
     else
       this.#zones.check(query.name, pending.resolvers, (inZone) => {
@@ -256,22 +259,47 @@ export function namesOf({
   parts,
 }: Pick<Snapshot, "services" | "parts"> & Partial<Pick<Snapshot, "workloads">>): ResolveName {
   const table = new Map<string, ServiceAddresses>();
+  const ofInstances = new Map<string, ServiceAddresses>();
   const own = new Set(
     workloads.flatMap(({ ports }) =>
       ports.flatMap((port) => port.services.map(({ service }) => service)),
     ),
   );
   for (const [at, service] of services.entries()) {
-    if (service.vip4 === undefined && service.vip6 === undefined) continue;
+    const found = addressesOf(service, own.has(at));
+    if (found === undefined) continue;
     // The first service with a name wins; the compiler orders them.
-    for (const name of service.names) {
-      if (!table.has(name))
-        table.set(name, { vip4: service.vip4, vip6: own.has(at) ? undefined : service.vip6 });
-    }
+    for (const name of service.names) if (!table.has(name)) table.set(name, found);
+    for (const [name, address] of instanceNames(service)) ofInstances.set(name, [address]);
   }
   const packed = parts && packedNames(parts.table);
-  return (name) => table.get(name) ?? packed?.(name) ?? "not_ours";
+  return (name) => {
+    const found = table.get(name) ?? packed?.(name) ?? "not_ours";
+    return found === "not_ours" ? (ofInstances.get(name) ?? found) : found;
+  };
 }
+
+/** Undefined: the resolvers answer for the service's names. */
+function addressesOf(
+  { vip4, vip6, instances, isUnseen }: Service,
+  isOwn: boolean,
+): ServiceAddresses | undefined {
+  if (isUnseen === true) return undefined;
+  if (instances !== undefined) return [...new Set(instances.map(({ address }) => address))];
+  const vips = [vip4, isOwn ? undefined : vip6].filter((one) => one !== undefined);
+  return vips.length === 0 ? undefined : vips;
+}
+
+/**
+ * `HOST.NAME.NAMESPACE` and its longer forms, for each host of a headless service. `HOST.NAME` could
+ * hide a real domain, and Consul reads the first label of its names as a tag.
+ */
+const instanceNames = ({ names, instances = [] }: Service): (readonly [string, string])[] =>
+  instances.flatMap(({ host, address }) =>
+    names
+      .filter((name) => host !== "" && name.includes(".") && !name.endsWith(".service.consul"))
+      .map((name) => [`${host.toLowerCase()}.${name}`, address] as const),
+  );
 
 /**
  * Maximum snapshot parts whose names stay decompressed. Programs may resolve thousands of names

@@ -11,7 +11,7 @@ import { DnsServer } from "./server.ts";
 import { DNS_IDLE_MS, DNS_STREAMS_MAX, DnsTcpServer, forwardOverTcp } from "./tcp-server.ts";
 
 const RESOLVERS = ["10.0.0.1", "10.0.0.2"];
-const REVIEWS = { vip4: "240.240.0.7", vip6: "2001:2::7" };
+const REVIEWS = ["240.240.0.7", "2001:2::7"];
 
 /**
  * A fake resolver. It sends one response per query. For a zone transfer it sends many and closes

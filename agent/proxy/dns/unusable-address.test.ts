@@ -2,17 +2,13 @@
 import { expect, test } from "bun:test";
 import { unusableAddress } from "./unusable-address.ts";
 
-const why = (address: string): string | undefined =>
-  unusableAddress(address, (one) => one === "10.0.0.1" || one === "2001:db8::1");
-
 test("addresses of other hosts are usable", () => {
   for (const address of ["10.0.0.2", "169.254.169.254", "192.0.2.1", "2001:db8::2", "fd00::1"])
-    expect([address, why(address)]).toEqual([address, undefined]);
+    expect([address, unusableAddress(address)]).toEqual([address, undefined]);
 });
 
-test("local, loopback, virtual and invalid addresses are unusable, each with its reason", () => {
+test("loopback, virtual and invalid addresses are unusable, each with its reason", () => {
   const not = {
-    "this host itself": ["10.0.0.1", "2001:db8::1"],
     loopback: ["127.0.0.1", "127.9.9.9"],
     "loopback, or IPv4 within IPv6": [
       "::1",
@@ -29,5 +25,6 @@ test("local, loopback, virtual and invalid addresses are unusable, each with its
     "no address": ["", "db.example", "10.1", "fe80::1%eth0"],
   };
   for (const [reason, addresses] of Object.entries(not))
-    for (const address of addresses) expect([address, why(address)]).toEqual([address, reason]);
+    for (const address of addresses)
+      expect([address, unusableAddress(address)]).toEqual([address, reason]);
 });

@@ -1,18 +1,12 @@
-// Rejects addresses that a host name must not resolve to. The agent dials with its own uid, which
-// the redirect and perhaps a firewall exempt. The owner of a DNS name must not be able to use that
-// to bypass the policy of a local workload.
+// Rejects addresses that DNS must not give a host name. The owner of a DNS name must not be able to
+// direct the agent to the services that listen only on a host's loopback.
 import { parseIpv4, parseIpv6 } from "../../base/net/ip-text.ts";
 
 /** Returns why the address is forbidden, or undefined if it may be dialled. */
-export function unusableAddress(
-  address: string,
-  isLocalAddress: (address: string) => boolean,
-): string | undefined {
+export function unusableAddress(address: string): string | undefined {
   const four = parseIpv4(address);
   const six = parseIpv6(address);
-  const why =
-    four !== undefined ? unusable4(four) : six !== undefined ? unusable6(six) : "no address";
-  return why ?? (isLocalAddress(address) ? "this host itself" : undefined);
+  return four !== undefined ? unusable4(four) : six !== undefined ? unusable6(six) : "no address";
 }
 
 function unusable4([first = 0]: readonly number[]): string | undefined {

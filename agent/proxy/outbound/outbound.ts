@@ -68,8 +68,8 @@ function protocolOf(
   if (destination.is === "listener") return "http";
   if (destination.is === "unknown") {
     // Detect the protocol only on ports where a Host header could name a mesh service. Elsewhere it
-    // would only delay server-first protocols.
-    return view.isHttpPort(original.port) ? "auto" : "tcp";
+    // would only delay server-first protocols. A virtual IP already names its service.
+    return view.isHttpPort(original.port) && !isVirtual(original.address) ? "auto" : "tcp";
   }
   return portOf(view, destination)?.protocol ?? "auto";
 }

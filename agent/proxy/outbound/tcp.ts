@@ -4,6 +4,7 @@
 // Outlier detection counts whether the app was reached. Behind another agent, only the app's first
 // byte or its FIN proves that (ADR 99).
 import { recordedCall } from "../../base/format/logged-call.ts";
+import { isVirtual } from "../../base/net/ip-text.ts";
 import {
   type DialTarget,
   type OriginalDestination,
@@ -126,10 +127,16 @@ export function relayOutboundTcp(
   original: OriginalDestination,
   hints: ConnectionHints = {},
 ): void {
-  const tcpPlan = planFor(proxy, client, destination, {
-    ...original,
-    serverName: hints.serverName,
-  });
+  const tcpPlan = planFor(
+    proxy,
+    client,
+    destination,
+    {
+      ...original,
+      serverName: hints.serverName,
+    },
+    stream.peerAddress,
+  );
   startRelay(proxy, client, tcpPlan, stream, original, hints);
 }
 
@@ -181,6 +188,7 @@ function planFor(
   client: ClientView,
   destination: ResolvedDestination,
   original: TcpDestination,
+  from: string,
 ): TcpPlan | undefined {
   if (destination.is === "endpoint") {
     const plan = endpointPlan(client, destination.endpoint, original.address);
@@ -189,8 +197,7 @@ function planFor(
   if (destination.is === "listener") return undefined; // nothing identifies the service
   if (destination.is === "unknown") {
     if (client.outboundPolicy === "registry_only") return undefined;
-    const cluster = proxy.passThrough(client, original);
-    return { cluster, pinned: cluster.target(0), route: PASSTHROUGH };
+    return planToOriginal(proxy.passThrough(client, original, from), original, PASSTHROUGH);
   }
   const route = routeOf(client, destination.port, original);
   if (route === "none") return undefined;
@@ -232,8 +239,19 @@ function planForCluster(
     return cluster && { cluster, pinned: undefined, route: name };
   }
   const cluster = proxy.toOriginal(client, known, original);
-  return cluster && { cluster, pinned: cluster.target(0), route: name };
+  return cluster && planToOriginal(cluster, original, name);
 }
+
+/** A virtual IP may stand for several addresses, which are tried in turn. */
+const planToOriginal = (
+  cluster: UpstreamCluster,
+  { address }: OriginalDestination,
+  route: string,
+): TcpPlan => ({
+  cluster,
+  pinned: isVirtual(address) ? undefined : cluster.target(0),
+  route,
+});
 
 /** Returns "none" if the port has TLS routes and none matches this SNI. */
 function routeOf(

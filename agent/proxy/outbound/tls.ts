@@ -1,6 +1,7 @@
 // TLS passthrough for local processes. The SNI selects the route, and also the service if the mesh
 // does not know the dialled address.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#TLSRoute
+import { isVirtual } from "../../base/net/ip-text.ts";
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import { readServerName, type SniResult } from "../connection/server-name.ts";
 import {
@@ -12,14 +13,14 @@ import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 import { relayOutboundTcp } from "./tcp.ts";
 
-/** True if the SNI can affect routing. It cannot for a connection to an endpoint's address. */
+/** True if the SNI can affect routing. It cannot if the address names an endpoint or a service. */
 export function isTls(
   view: MeshView,
   destination: ResolvedDestination,
-  { port }: OriginalDestination,
+  { address, port }: OriginalDestination,
 ): boolean {
   if (destination.is === "service") return destination.port.isTls === true;
-  return destination.is === "unknown" && view.isTlsPort(port);
+  return destination.is === "unknown" && view.isTlsPort(port) && !isVirtual(address);
 }
 
 export function relayOutboundTls(

@@ -1,6 +1,7 @@
 // Istio's PassthroughCluster: a cluster with one endpoint, for plaintext to an original destination
 // that the mesh does not know.
 import type { OriginalDestination } from "../../base/net/net.ts";
+import { NEVER_EJECTED_SLOT } from "../../base/slots.ts";
 import type { Endpoint } from "../../policy/clusters.ts";
 import { Target } from "./http-upstream.ts";
 import { UNLIMITED } from "./upstream-cluster.ts";
@@ -20,7 +21,7 @@ export const unknownEndpointAt = ({ address, port }: OriginalDestination): Endpo
     active: 0,
     consecutive5xx: 0,
     consecutiveGatewayErrors: 0,
-    ejectedUntilMs: 0,
+    ejectedUntilMs: NEVER_EJECTED_SLOT,
     ejections: 0,
   },
 });

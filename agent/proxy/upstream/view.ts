@@ -1,4 +1,5 @@
 // The configuration of an upstream cluster: its endpoints, load balancing settings and limits.
+import type { OriginalDestination } from "../../base/net/net.ts";
 import type { Traffic } from "../../observe/metrics/request-metrics.ts";
 import type { Cluster, ClusterLimits, ClusterSlots } from "../../policy/clusters.ts";
 import type { Group } from "../../resilience/localities.ts";
@@ -18,6 +19,12 @@ interface Differs {
   /** The upstream uses the client's HTTP version. */
   readonly byProtocol: boolean;
   view(variant: RequestVariant): ClusterView;
+}
+
+/** An undeclared port of a virtual IP. */
+export interface UndeclaredPort extends OriginalDestination {
+  /** False for a container, which the host's firewall may keep from the host's own ports. */
+  readonly isFromHost: boolean;
 }
 
 export interface ClusterView {
@@ -44,6 +51,8 @@ export interface ClusterView {
   readonly endsWithHost?: Cluster["endsWithHost"];
   /** Restricts the cluster to one endpoint, at another of its addresses. */
   readonly only?: { readonly id: string; readonly address: string } | undefined;
+  /** Set if the cluster passes this port through. */
+  readonly undeclared?: UndeclaredPort | undefined;
   /** The SNI for TLS origination. Absent if there is none. */
   readonly serverName?: string | undefined;
   /** The variant of requests that this view serves. Absent: all requests. */

@@ -53,4 +53,5 @@ export const UID = {
   /** Two versions of one app, on b. */
   versionOne: 62_418,
   versionTwo: 62_419,
+  zookeeper: 62_440,
 } as const;

@@ -125,16 +125,14 @@ if (can)
       expect(body).toBe("paid pay.lookup.test\n");
     });
 
-    test("a name without an address or with a local address gives 503 UH, and the reason is shown", async () => {
-      await setRecord("here", ["127.0.0.1", ADDRESS.a]);
+    test("a name without an address or with a loopback address gives 503 UH, and the reason is shown", async () => {
+      await setRecord("here", ["127.0.0.1"]);
       for (const name of ["nobody", "here"]) {
         const { code, seconds } = await mesh.curl(`http://${name}.lookup.test/${name}`);
         expect([code, seconds < 5]).toEqual(["503", true]);
         expect((await mesh.accessOf("a", `/${name}`)).response_flags).toBe("UH");
       }
-      expect(await lineOf("here")).toContain(
-        "not dialled: 127.0.0.1: loopback, 10.79.1.1: this host itself",
-      );
+      expect(await lineOf("here")).toContain("not dialled: 127.0.0.1: loopback");
     });
 
     test("explain reports that the target is a ServiceEntry, and points to `config endpoints`", async () => {

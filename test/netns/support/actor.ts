@@ -540,8 +540,7 @@ async function capture({ backend, resolvers, vip4, vip6 }: Command): Promise<unk
   const names = new DnsServer(
     { fallbackResolvers: [], searchDomains: [], hasIpv6: true },
     {
-      resolveName: (name) =>
-        name === "reviews" ? { vip4: vip4 as string, vip6: vip6 as string } : "not_ours",
+      resolveName: (name) => (name === "reviews" ? [vip4 as string, vip6 as string] : "not_ours"),
       timers: own.wheel,
       randomId: () => randomInt(65_536),
       forwarders: {

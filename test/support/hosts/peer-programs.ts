@@ -31,14 +31,16 @@ export class PeerPrograms {
     };
   }
 
-  static async unpack(hosts: Hosts): Promise<PeerPrograms> {
-    const found = existsSync(PACKAGES) ? readdirSync(PACKAGES) : [];
+  /** `set` is the argument of `.ci/peers`. */
+  static async unpack(hosts: Hosts, set?: "zookeeper"): Promise<PeerPrograms> {
+    const from = set === undefined ? PACKAGES : `.cache/${set}`;
+    const found = existsSync(from) ? readdirSync(from) : [];
     const packages = found.filter((name) => name.endsWith(".deb"));
     if (packages.length === 0)
-      throw new Error(`no packages of peers in ${PACKAGES}: run \`bash .ci/peers\``);
+      throw new Error(`no packages of peers in ${from}: run \`bash .ci/peers ${set ?? ""}\``);
     const root = `${hosts.directory}/peers`;
     mkdirSync(root);
-    for (const name of packages) await runOrThrow(["dpkg", "-x", `${PACKAGES}/${name}`, root]);
+    for (const name of packages) await runOrThrow(["dpkg", "-x", `${from}/${name}`, root]);
     return new PeerPrograms(root);
   }
 }

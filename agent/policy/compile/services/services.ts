@@ -16,6 +16,7 @@ import { isExportedTo, namespaceOf } from "../../match/exported.ts";
 import { meshHost } from "../../match/hosts.ts";
 import { labelsMatch } from "../../match/labels.ts";
 import { topologyLabels } from "../../match/locality.ts";
+import type { Service } from "../../snapshot.ts";
 import { portProtocol } from "../inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
@@ -26,6 +27,9 @@ export interface ServiceSource {
   readonly namespace: string;
   readonly isDiscovered: true | undefined;
   readonly isForeign?: true | undefined;
+  readonly isHeadless?: true | undefined;
+  /** See Service. */
+  readonly undeclaredPorts?: Service["undeclaredPorts"];
   readonly vip4: string | undefined;
   readonly vip6: string | undefined;
   readonly addresses: readonly string[];
@@ -148,6 +152,8 @@ function sourceOf(
     namespace: ownerOf(service, host, entry),
     isDiscovered: service.isDiscovered,
     isForeign: service.isForeign,
+    isHeadless: service.isHeadless,
+    undeclaredPorts: undeclaredPortsOf(service, host, isReachable),
     vip4: service.vip4 || undefined,
     vip6: service.vip6 ? canonicalAddress(service.vip6) : undefined,
     addresses: entry === undefined ? [] : entryAddresses(entry),
@@ -166,6 +172,17 @@ function sourceOf(
     }),
     endpoints: [...listed, ...own],
   };
+}
+
+/** A ServiceEntry's host may be a real DNS name, and a discovered service has one in its source. */
+function undeclaredPortsOf(
+  { vip4, isDiscovered }: CatalogService,
+  host: string,
+  hasEntry: boolean,
+): Service["undeclaredPorts"] {
+  if (vip4 === "") return undefined;
+  if (isDiscovered === true) return "endpoints";
+  return hasEntry && !host.endsWith(".mesh") ? "host" : undefined;
 }
 
 /** Needed because the server lists the workloads that any ServiceEntry for the host selects. */
@@ -335,14 +352,10 @@ function withLookup(
   if (canonicalAddress(endpoint.address) !== undefined || isUnixSocket(endpoint.address))
     return [endpoint];
   const address = canonicalHost(endpoint.address);
-  const leaveOut = (why: string): [] => {
-    problems.warn(title, "spec", `leaves out endpoint ${address}: ${why}`);
-    return [];
-  };
-  if (lookup === undefined) return leaveOut("it is a host name, which needs resolution DNS");
-  if (address.endsWith(".mesh"))
-    return leaveOut("it is a mesh name, which the host's resolver cannot resolve");
-  return [{ ...endpoint, address, lookup }];
+  if (lookup !== undefined) return [{ ...endpoint, address, lookup }];
+  const reason = `leaves out endpoint ${address}: it is a host name, which needs resolution DNS`;
+  problems.warn(title, "spec", reason);
+  return [];
 }
 
 function selectedMachines(

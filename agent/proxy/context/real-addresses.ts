@@ -1,0 +1,42 @@
+// Finds the addresses that a name would have without the mesh, for traffic that its service does
+// not handle (Service.undeclaredPorts).
+import { isIpv6Text } from "../../base/net/ip-text.ts";
+import type { Tables } from "../../policy/lookup/tables.ts";
+import type { Service, Snapshot } from "../../policy/snapshot.ts";
+import { keyHash } from "../../resilience/consistent-hash.ts";
+import type { ResolvedHosts } from "../connection/resolved-hosts.ts";
+
+/** A connection tries no more, and a port scan creates a cluster for every port. */
+const ADDRESSES_MAX = 3;
+
+export interface RealAddresses {
+  /** In the order to try. Those of the virtual IP's family come first. */
+  readonly addresses: readonly string[];
+  /** The host names that must be resolved for them. */
+  readonly names: readonly string[];
+}
+
+export function realAddressesOf(
+  tables: Tables,
+  hostNames: ResolvedHosts,
+  vip: string,
+): RealAddresses {
+  const service = tables.passingServiceAt(vip);
+  if (service === undefined) return { addresses: [], names: [] };
+  const names = service.undeclaredPorts === "host" ? [service.host] : [];
+  const all =
+    names.length === 0
+      ? endpointAddresses(tables.snapshot, service)
+      : (hostNames.find(service.host)?.positions ?? []).filter((one) => one !== undefined);
+  const rankOf = (address: string): number => Number(isIpv6Text(address) !== isIpv6Text(vip));
+  return { addresses: all.sort((a, b) => rankOf(a) - rankOf(b)).slice(0, ADDRESSES_MAX), names };
+}
+
+/** Each host begins at another endpoint, so that their traffic spreads. */
+function endpointAddresses({ clusters, endpoints, host }: Snapshot, { ports }: Service): string[] {
+  const indices = ports.flatMap(({ cluster }) => clusters[cluster]?.endpoints ?? []);
+  const direct = indices.flatMap((at) => endpoints[at] ?? []).filter(({ mesh }) => !mesh?.gateways);
+  const all = [...new Set(direct.map(({ address }) => address))];
+  const first = (keyHash(host.name) >>> 0) % all.length;
+  return [...all.slice(first), ...all.slice(0, first)];
+}
