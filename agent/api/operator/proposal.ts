@@ -29,6 +29,8 @@ export interface ProposedService {
   readonly name: string;
   /** Human-readable evidence for `name`. */
   readonly reason: string;
+  /** Its instances connect to each other, so they need each other's real addresses. */
+  readonly isHeadless?: true;
   readonly ports: readonly ProposedPort[];
 }
 export interface ProposedWorkload {

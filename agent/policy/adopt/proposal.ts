@@ -172,6 +172,7 @@ function groupIntoWorkloads(
     ),
     (one) => `${one.name} ${keyOf(one)}`,
   );
+  const headless = clusteredServices(served, serviceName);
   const names = new Set<string>();
   return [...Map.groupBy(served, shapeOf).values()].flatMap(([first, ...others]) => {
     if (first === undefined) return [];
@@ -187,12 +188,42 @@ function groupIntoWorkloads(
         proposedPort(one.listener, all.get(keyOf(one)), everywhere.get(`${name} ${keyOf(one)}`));
       const origins = new Set(ports.map(({ listener }) => originOf(listener)));
       const renamed = name === own ? "" : `; another service has the name ${own}`;
-      return { name, reason: `${[...origins].join(", ")}${renamed}`, ports: ports.map(portOf) };
+      const reason = `${[...origins].join(", ")}${renamed}`;
+      return {
+        name,
+        reason,
+        ...(headless.has(name) && { isHeadless: true as const }),
+        ports: ports.map(portOf),
+      };
     });
     const hosts = group.map(({ host }) => host);
     const name = freeName(names, account, first.host);
     return { name, account, hosts, process: processOf(first.by), services };
   });
+}
+
+/**
+ * The services whose instances connect to each other, as the members of a ZooKeeper ensemble do.
+ * Such programs bind to their own name and dial each peer by its name.
+ */
+function clusteredServices(
+  served: readonly HostOwner[],
+  serviceName: (name: string, by: Owner) => string,
+): ReadonlySet<string> {
+  const instances = served.flatMap(({ host, by, services }) =>
+    [...services].map(([own, ports]) => ({ name: serviceName(own, by), host, by, ports })),
+  );
+  const instanceKey = (name: string, host: string, by: Owner): string =>
+    `${name} ${host} ${accountOf(by)}`;
+  const known = new Set(instances.map(({ name, host, by }) => instanceKey(name, host, by)));
+  const isCalledByPeer = ({ name, host, ports }: (typeof instances)[number]): boolean =>
+    ports
+      .flatMap(({ callers }) => callers)
+      .some(
+        ({ by }) =>
+          by !== undefined && by.host !== host && known.has(instanceKey(name, by.host, by)),
+      );
+  return new Set(instances.filter(isCalledByPeer).map(({ name }) => name));
 }
 
 const keyOf = ({ listener }: Port): string => `${listener.protocol} ${listener.port}`;

@@ -71,8 +71,11 @@ function workloadText({
       ? [`  ${comment("every program that root runs on these hosts")}`]
       : []),
     ...(services.length === 0 ? [] : ["  services:"]),
-    ...services.flatMap(({ name: service, reason, ports }) => [
+    ...services.flatMap(({ name: service, reason, isHeadless, ports }) => [
       `    - name: ${text(service)} ${comment(reason)}`,
+      ...(isHeadless
+        ? [`      headless: true ${comment("its instances connect to each other")}`]
+        : []),
       "      ports:",
       ...ports.map(portText),
     ]),

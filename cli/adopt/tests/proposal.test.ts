@@ -255,3 +255,26 @@ test("a container is named only while no other container has had its address", (
   expect(containers.callsIn(counted).listeners).toEqual([]);
   expect(containers.callsIn(counted).opened[0]).not.toHaveProperty("container");
 });
+
+test("a service whose instances connect to each other is headless, and one that others call is not", () => {
+  const member = (host: string, address: string, peer: string, user: string) =>
+    seen(host, address, {
+      listeners: [listener("zookeeper", 3888)],
+      received: [{ protocol: "tcp", port: 3888, from: peer, count: 1 }],
+      opened: [{ uid: 1_001, user, to: peer, port: 3888, count: 1 }],
+    });
+  const servicesWithCallsBy = (user: string) => {
+    const all = [
+      member("a", "10.0.0.1", "10.0.0.2", user),
+      member("b", "10.0.0.2", "10.0.0.1", user),
+    ];
+    const { resources, problems } = readResources(
+      writeProposal(propose(all), all),
+      "proposal.yaml",
+    );
+    expect(problems).toEqual([]);
+    return resources.flatMap(({ spec }) => (spec as { services?: object[] }).services ?? []);
+  };
+  expect(servicesWithCallsBy("zookeeper")).toMatchObject([{ name: "zookeeper", headless: true }]);
+  expect(servicesWithCallsBy("monitor")).toEqual([{ name: "zookeeper", ports: expect.anything() }]);
+});
