@@ -46,6 +46,8 @@ interface LocationRules {
   readonly at: TokenLocation;
   /** The header's token prefix, in lower case. */
   readonly prefix: Uint8Array;
+  /** Without a prefix: those of other rules for this header. A line that has one is theirs to check. */
+  readonly otherPrefixes: readonly Uint8Array[];
   readonly rules: readonly TokenRule[];
   readonly owner: number;
 }
@@ -122,6 +124,8 @@ export class Authenticator {
     const end = fields[index * 4 + 3] as number;
     const start = tokenStart(bytes, fields[index * 4 + 2] as number, end, location.prefix);
     if (start >= end) return;
+    for (const other of location.otherPrefixes)
+      if (start + other.length < end && isPrefixAt(bytes, start, other)) return;
     const known = this.#checkToken(location, bytes, start, end, wallMs);
     if (known?.is === "verified" && known.rule.isForwarded !== true) head.dropField(index);
   }
@@ -192,9 +196,16 @@ function locationsOf(rules: readonly TokenRule[], verifier: JwtVerifier): Locati
       if (there === undefined) byLocation.set(name, { at, rules: [rule] });
       else if (!there.rules.includes(rule)) there.rules.push(rule);
     }
-  return [...byLocation.values()].map((location) => ({
+  const all = [...byLocation.values()];
+  const prefixesOf = (name: string): Uint8Array[] =>
+    all.flatMap(({ at }) =>
+      at.is === "header" && at.name === name && at.prefix !== "" ? [bytesOf(at.prefix)] : [],
+    );
+  return all.map((location) => ({
     ...location,
     prefix: bytesOf(location.at.is === "header" ? location.at.prefix : ""),
+    otherPrefixes:
+      location.at.is === "header" && location.at.prefix === "" ? prefixesOf(location.at.name) : [],
     owner: verifier.newOwner(),
   }));
 }
