@@ -65,8 +65,8 @@ function grpcFields(c: Choices, port: number): Field[] {
 function callOf(c: Choices, features: readonly Feature[], name: string): Call {
   const hints = features.flatMap((one) => (c.chance(0.8) ? (one.hint?.() ?? []) : []));
   const hint: Hint = Object.assign({}, ...hints);
-  const port = c.of(9080, 9080, 9080, 9080, 80, 9090, 9091);
-  const grpc = grpcFields(c, port);
+  const port = hint.isHttp1 ? 9080 : c.of(9080, 9080, 9080, 9080, 80, 9090, 9091);
+  const grpc = hint.isHttp1 ? [] : grpcFields(c, port);
   const method =
     grpc.length > 0 ? "POST" : (hint.method ?? c.of("GET", "GET", "GET", "POST", "HEAD", "DELETE"));
   const host =
@@ -76,7 +76,7 @@ function callOf(c: Choices, features: readonly Feature[], name: string): Call {
     caller: c.of("page", "page", "page", "batch"),
     service: "reviews",
     port,
-    protocol: port === 9090 || c.chance(0.25) ? "HTTP/2" : "HTTP/1.1",
+    protocol: port === 9090 || (!hint.isHttp1 && c.chance(0.25)) ? "HTTP/2" : "HTTP/1.1",
     request: {
       start: `${method} ${hint.path ?? c.of(...PATHS)}${hint.query ?? c.of(...QUERIES)}`,
       fields: [["host", host], ...grpc, ...hints.flatMap((one) => one.fields ?? [])],

@@ -14,6 +14,7 @@ export function requestText({ start, fields, body }: Message): string {
 export function responseText(response: Message & { interim?: Message }, isHead: boolean): string {
   const { start, fields, body, interim } = response;
   const early = interim ? headOf(`HTTP/1.1 ${interim.start} `, interim.fields) : "";
+  if (start === "101") return headOf("HTTP/1.1 101 ", fields);
   const isEmpty = start === "204" || start === "304";
   const all: Field[] = [...fields, ...(isEmpty ? [] : [lengthOf(body)]), ["connection", "close"]];
   return early + headOf(`HTTP/1.1 ${start} `, all) + (isHead || isEmpty ? "" : body);
@@ -65,7 +66,7 @@ export function readResult(text: string, request: Message): ClientResult | undef
   const interim: Message[] = [];
   const isHead = request.start.startsWith("HEAD ");
   for (let read = readMessage(text, isHead); read; read = readMessage(read.rest, isHead)) {
-    if (!read.message.start.startsWith("1")) return { interim, response: read.message };
+    if (!/^10[^1]/.test(read.message.start)) return { interim, response: read.message };
     interim.push(read.message);
   }
   return undefined;

@@ -30,10 +30,10 @@ const unchanged = (
 ];
 
 const HEADERS: readonly [string, Predicate][] = [
-  ...headersIn("Request header that only Istio sets").map((name) =>
+  ...headersIn("Request header that only Istio changes").map((name) =>
     unchanged("request header", name, ({ call }) => [call.request]),
   ),
-  ...headersIn("Response header that only Istio sets").map((name) =>
+  ...headersIn("Response header that only Istio changes").map((name) =>
     unchanged("response header", name, ({ call }) =>
       call.responses.filter((one) => typeof one !== "string"),
     ),
@@ -55,6 +55,7 @@ const hasSameAttempts = ({ ours, envoy }: Comparison): boolean =>
 const isOwnResponse = ({ ours, envoy }: Comparison): boolean =>
   ours.requests.length + envoy.requests.length === 0;
 const grpcStatusOf = (message: Message): string => valuesOf(message, "grpc-status").join();
+const isUpgrade = (one: Comparison): boolean => sent(one, "upgrade") !== "";
 const isTranslated = (one: Comparison): boolean =>
   one.call.port === 9091 && sent(one, "content-type").startsWith("application/grpc-web");
 
@@ -124,6 +125,23 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
     (isHeader(difference, "x-made") &&
       /x-user\)/.test(one.yaml) &&
       valuesOf(one.call.request, "x-user").length > 1),
+  "Mirror of an upgrade": (difference, one) =>
+    isOutcome(difference) &&
+    isUpgrade(one) &&
+    difference.ours === difference.envoy.replace(/ratings:\d+, /, ""),
+  "Hop-by-hop headers of an upgrade": ({ subject, ours }, one) =>
+    (isUpgrade(one) &&
+      ours === "-" &&
+      /^request header (te|keep-alive|proxy-connection)$/.test(subject)) ||
+    (isUpgrade(one) &&
+      subject === "request header x-one" &&
+      sent(one, "connection").includes("x-one")),
+  "App that declines an upgrade": ({ subject }, one) =>
+    isUpgrade(one) &&
+    one.ours.requests.length > 0 &&
+    one.ours.response.start !== "101" &&
+    one.envoy.response.body === "" &&
+    /^(response|interim) /.test(subject),
   "Text of an error": (difference, one) =>
     isBody(difference) &&
     isProxyError(one) &&

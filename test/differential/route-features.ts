@@ -6,6 +6,8 @@ import type { Json } from "./istio/xds.ts";
 
 /** Parts of a call that make a feature take effect. Most calls use them. */
 export interface Hint {
+  /** The call must be plain HTTP/1.1. */
+  readonly isHttp1?: true;
   readonly path?: string;
   readonly query?: string;
   readonly method?: string;
@@ -144,6 +146,10 @@ const EDITED: readonly Field[] = [
   ["cookie", "a=1"],
   ["accept", "text/html"],
   ["link", "</a.css>"],
+];
+const UPGRADE: readonly Field[] = [
+  ["connection", "upgrade"],
+  ["upgrade", "websocket"],
 ];
 const editedResponses = (c: Choices): Hint => {
   const interim = c.maybe({ ...withStatus(103, ...c.some(...EDITED)), body: "" }, 0.3);
@@ -355,6 +361,40 @@ export const FEATURES: readonly ((c: Choices) => Feature)[] = [
         ["x-envoy-original-path", "/own"],
         ["user-agent", "test"],
       ),
+    }),
+  }),
+  (c) => ({
+    hint: () => ({
+      fields: c.some<Field>(
+        ["x-envoy-retry-on", "5xx"],
+        ["x-envoy-max-retries", "5"],
+        ["x-envoy-upstream-rq-timeout-ms", "90000"],
+        ["grpc-timeout", c.of("90000m", "900000m")],
+        ["x_under_score", "1"],
+      ),
+      responses: [failure(c), OK],
+    }),
+  }),
+  (c) => ({
+    hint: () => ({
+      isHttp1: true,
+      fields: c.some<Field>(
+        ["connection", "x-one"],
+        ["x-one", "1"],
+        ["keep-alive", "timeout=5"],
+        ["proxy-connection", "keep-alive"],
+        ["te", "trailers"],
+      ),
+    }),
+  }),
+  (c) => ({
+    hint: () => ({
+      isHttp1: true,
+      method: "GET",
+      fields: UPGRADE,
+      responses: [
+        c.of({ ...withStatus(101, ...UPGRADE, ...c.some(...EDITED)), body: "" }, withStatus(403)),
+      ],
     }),
   }),
 ];

@@ -132,7 +132,7 @@ export class Attempts implements Waiter {
 
   /**
    * Reads what the attempts need from the head, such as the load balancing hash. Call it before the
-   * first attempt, because `head` is reused afterwards.
+   * head is written, which edits it in place.
    */
   readHead(plan: ForwardPlan, head: RequestHead, downstream: Stream): void {
     const { cluster, source } = plan;

@@ -34,7 +34,7 @@ import {
 } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
 import { type ResponseSink, ResponseWriter } from "./response-writer.ts";
-import { isForwardableStatus, isValidUpgrade } from "./tunnel.ts";
+import { isForwardableStatus, isValidUpgrade, type Upgrade } from "./tunnel.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 const UNAUTHORIZED = 401;
@@ -50,9 +50,9 @@ export interface Downstream extends Requester, ResponseSink {
   refuse(failure: Failure): void;
   /** Nothing more will be sent for this request. */
   responseDone(): void;
-  /** Called when `up` responded to `request` with a 101, whose head is bytes[..headEnd). */
+  /** Called when `up` responded with a 101, whose head is bytes[..headEnd). */
   becomeTunnel(
-    request: StoredView,
+    upgrade: Upgrade,
     upstream: HttpUpstream,
     up: Stream,
     bytes: Uint8Array,
@@ -247,9 +247,8 @@ export class Exchange implements Due, UpstreamListener {
   ): void {
     const { sender, headView } = this.#context;
     this.upgrade = head.isUpgrade ? storedView(headView) : undefined;
-    // A filter may have moved the head. An edit in place would move the fields that the hash reads.
-    const isInPlace = head.bytes === bytes && plan.cluster?.view.hashKey === undefined;
-    const room = isInPlace && headEnd === end ? limit : 0;
+    this.attempts.readHead(plan, head, this.connection.from);
+    const room = headEnd === end && head.bytes === bytes ? limit : 0; // a filter may have moved it
     const { web } = this.grpc;
     const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
     const until = web?.isText === true ? headEnd : stop; // its body is re-encoded
@@ -262,7 +261,6 @@ export class Exchange implements Due, UpstreamListener {
     this.entry?.keepMadeId(sender.madeId);
     this.plan = plan;
     if (plan.version !== undefined) this.#counted.sent(plan.version, this.startMs);
-    this.attempts.readHead(plan, head, this.connection.from);
     const delayMs = delayOf(plan, this.#context.deps.random);
     if (delayMs > 0) {
       this.state = "delayed";
@@ -373,9 +371,7 @@ export class Exchange implements Due, UpstreamListener {
       this.entry.responseStartMs = this.#context.recentMs;
       if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
     }
-    const { newCookie } = this.attempts;
-    const given = this.plan && this.#responseFields(this.plan, head);
-    const plan = newCookie === undefined ? given : withField(given, newCookie);
+    const plan = this.#responseFields(head);
     const { web } = this.grpc;
     const sent =
       web?.isTranslated === true
@@ -397,12 +393,16 @@ export class Exchange implements Due, UpstreamListener {
     return true;
   }
 
-  /** Returns the header edits of the route, followed by those of the filters. */
-  #responseFields({ response, filterResponse }: ForwardPlan, head: ResponseHead): FieldPlan {
+  /** Returns the header edits of the route, followed by those of the filters and the affinity cookie. */
+  #responseFields(head: ResponseHead): FieldPlan | undefined {
+    if (this.plan === undefined) return undefined;
+    const { response, filterResponse } = this.plan;
     const fields = response.late
       ? finishPlan(response, head, this.#responseInfo(head.status))
       : response;
-    return filterResponse === undefined ? fields : filterResponse(head, fields);
+    const filtered = filterResponse === undefined ? fields : filterResponse(head, fields);
+    const { newCookie } = this.attempts;
+    return newCookie === undefined ? filtered : withField(filtered, newCookie);
   }
 
   /** Sends bytes of a re-encoded response body. */
@@ -462,10 +462,18 @@ export class Exchange implements Due, UpstreamListener {
     }
     this.status = 101;
     this.state = "responding";
+    const fields = this.#responseFields(this.#context.responseHead);
     this.attempts.handOver();
     const stream = upstream.detach();
     this.#finish();
-    this.connection.becomeTunnel(upgrade, upstream, stream, bytes, headEnd, end);
+    this.connection.becomeTunnel(
+      { request: upgrade, fields },
+      upstream,
+      stream,
+      bytes,
+      headEnd,
+      end,
+    );
   }
 
   pauseResponse(): void {

@@ -30,7 +30,7 @@ import type { StoredView } from "./request/head-view.ts";
 import { localReply } from "./request/traffic-plan.ts";
 import { endRequest } from "./request-end.ts";
 import { QueuedRouting } from "./routing-queue.ts";
-import { openTunnel } from "./tunnel.ts";
+import { openTunnel, type Upgrade } from "./tunnel.ts";
 
 type State = "head" | "paused" | "body" | "responding" | "closed";
 
@@ -409,7 +409,7 @@ export class HttpConnection
   }
 
   becomeTunnel(
-    request: StoredView,
+    { request, fields }: Upgrade,
     upstream: HttpUpstream,
     up: Stream,
     bytes: Uint8Array,
@@ -417,7 +417,7 @@ export class HttpConnection
     end: number,
   ): void {
     const handler = this.#handler;
-    const ends = { down: this.#stream, up, upstream, role: handler, request };
+    const ends = { down: this.#stream, up, upstream, role: handler, request, fields };
     const pending = { early: this.#buffered?.take(), hasEnded: this.#hasEnded };
     this.#finish(true);
     if (openTunnel(ends, pending, bytes, headEnd, end, this.context)) this.#resume();

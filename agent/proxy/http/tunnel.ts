@@ -8,16 +8,22 @@ import type { ResumableStream } from "../../protocol/mesh/tcp/resumable-stream.t
 import { Relay } from "../connection/relay.ts";
 import type { HttpUpstream } from "../upstream/http-upstream.ts";
 import type { RequestFacts, StoredView } from "./request/head-view.ts";
+import type { FieldPlan } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
 
-export interface TunnelEnds {
+export interface Upgrade {
+  readonly request: StoredView;
+  /** The header edits of the 101. */
+  readonly fields: FieldPlan | undefined;
+}
+
+export interface TunnelEnds extends Upgrade {
   readonly down: Stream;
   readonly up: Stream;
   /** The pooled connection that `up` came from. It stays counted until the tunnel closes. */
   readonly upstream: HttpUpstream;
   /** See RequestHandler. */
   readonly role: { reauthorize(request: RequestView): boolean; tunnelFacts?(): unknown };
-  readonly request: StoredView;
 }
 
 export interface TunnelFacts<Role = unknown> {
@@ -67,7 +73,7 @@ interface EarlyInput {
  * fit.
  */
 export function openTunnel(
-  { down, up, upstream, role, request }: TunnelEnds,
+  { down, up, upstream, role, request, fields }: TunnelEnds,
   { early, hasEnded }: EarlyInput,
   bytes: Uint8Array,
   headEnd: number,
@@ -76,7 +82,10 @@ export function openTunnel(
 ): boolean {
   const { sender, responseHead } = context;
   const reauthorize = (): boolean => role.reauthorize(request);
-  if (!reauthorize() || sender.writeSwitch(responseHead, bytes, headEnd) < 0) {
+  if (
+    !reauthorize() ||
+    sender.writeResponse(responseHead, fields, false, bytes, headEnd, headEnd, 0) < 0
+  ) {
     up.reset();
     down.reset();
     upstream.detachedClosed();

@@ -197,17 +197,18 @@ function requestValue(
 const timeBy = (format: string, atMs: number | undefined): string =>
   atMs === undefined ? "" : formatTime(format || "%Y-%m-%dT%H:%M:%E3SZ", new Date(atMs));
 
-/** Returns the first parameter with that name, percent-decoded as in Envoy. Control bytes stay encoded. */
+/** Returns the first parameter with that name. Both are percent-decoded, as in Envoy. */
 function paramIn(query: string, name: string): string {
-  const found = query
-    .replace(/^\?/, "")
-    .split("&")
-    .find((pair) => pair.split("=", 1)[0] === name);
-  return (found?.slice(name.length + 1) ?? "").replace(/(?:%(?!7f)[2-9a-f][0-9a-f])+/gi, (run) => {
+  const found = query.split("&").find((pair) => decoded(pair.split("=", 1)[0] ?? "") === name);
+  return decoded(found?.replace(/^[^=]*=?/, "") ?? "");
+}
+
+/** Control bytes stay encoded. */
+const decoded = (text: string): string =>
+  text.replace(/(?:%(?!7f)[2-9a-f][0-9a-f])+/gi, (run) => {
     const bytes = Uint8Array.from(run.slice(1).split("%"), (hex) => Number.parseInt(hex, 16));
     return readText(bytes, 0, bytes.length);
   });
-}
 
 /** For `NAME?OTHER`, returns the first non-empty value. */
 const firstOf = (argument: string, resolve: (name: string) => string): string =>

@@ -139,12 +139,6 @@ export class HeadSender {
     return this.#write(head, { bytes: all, start: 0, end: all.length }, bytes, headEnd, stop, 0);
   }
 
-  /** Writes the head of a 101, without the bytes that follow it. */
-  writeSwitch(head: ResponseHead, bytes: Uint8Array, headEnd: number): number {
-    this.#tail.reset();
-    return this.#write(head, this.#tail, bytes, headEnd, headEnd, 0);
-  }
-
   #requestTail(head: RequestHead, identityFields: Uint8Array, plan: FieldPlan): FieldTail {
     const tail = this.#tail;
     tail.reset();

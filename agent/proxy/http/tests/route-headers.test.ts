@@ -37,7 +37,7 @@ test("a rewrite of a very long path forwards the request without x-envoy-origina
 
 test("%QUERY_PARAM% decodes its value, except for control bytes", () => {
   const rule = "headers: { request: { set: { x-q: '%QUERY_PARAM(q)%' } } }";
-  const { app } = exchange(rule, GET.replace("/", "/?q=gr%C3%BCn%20%25%0Ab"));
+  const { app } = exchange(rule, GET.replace("/", "/?%71=gr%C3%BCn%20%25%0Ab"));
   expect(app).toContain(Buffer.from("\r\nx-q: grün %%0Ab\r\n").toString("latin1"));
 });
 
@@ -46,4 +46,17 @@ test("the first requests of one connection receive the same affinity cookie", ()
   const cookies = exchange("name: all", GET.repeat(3), OK, policy).client.match(/set-cookie: .*/g);
   expect(cookies).toHaveLength(3);
   expect(new Set(cookies).size).toBe(1);
+});
+
+test("a 101 has the route's response headers and the affinity cookie", () => {
+  const upgrade = "upgrade: websocket\r\nconnection: upgrade\r\n";
+  const { client } = exchange(
+    "headers: { response: { remove: [x-internal], set: { x-set: '1' } } }",
+    GET.replace(/\r\n$/, `${upgrade}\r\n`),
+    `HTTP/1.1 101 Switching Protocols\r\n${upgrade}x-internal: 1\r\n\r\nfirst bytes`,
+    "{ loadBalancer: { consistentHash: { httpCookie: { name: user, ttl: 0s } } } }",
+  );
+  expect(client.replace(/"\w+"/, "VALUE")).toBe(
+    `HTTP/1.1 101 Switching Protocols\r\n${upgrade}x-set: 1\r\nset-cookie: user=VALUE; HttpOnly\r\n\r\nfirst bytes`,
+  );
 });
