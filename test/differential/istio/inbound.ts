@@ -253,8 +253,11 @@ const MATCHERS: {
   "source.principal": (value) => identity(wildcard(inTrustDomain(value), "spiffe://")),
   "source.namespace": (value) =>
     identity(regex(`.*/ns/${value.split("*").map(quoted).join(".*")}/.*`)),
-  "source.trustDomain": (value) =>
-    identity(regex(`spiffe://${value.split("*").map(quoted).join("[^/]*")}/.*`)),
+  "source.trustDomain": (value) => {
+    if (value === "*") return identity({ prefix: "spiffe://" });
+    if (!value.includes("*")) return identity({ prefix: `spiffe://${value}/` });
+    return identity(regex(`spiffe://${value.split("*").map(quoted).join("[^/]*")}/.*`));
+  },
   "source.serviceAccount": (value, _, namespace) => {
     const [account = "", own = namespace] = value.split("/").reverse();
     return identity(regex(`spiffe://.+/ns/${quoted(own)}/(.+/|)sa/${quoted(account)}(/.+)?`));

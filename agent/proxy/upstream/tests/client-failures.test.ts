@@ -13,7 +13,7 @@ const APP_MS = 40;
 type App = (request: string, endpoint: number) => number | undefined;
 
 /** The service is in namespace `shop`, and the client in `default`. */
-class Service {
+class TwoEndpoints {
   readonly #mesh: DocumentMesh;
 
   constructor(app: App, route = "retries: { attempts: 0 }", routeNamespace = "shop") {
@@ -74,7 +74,7 @@ test.each([
   [13, 1],
   [14, 1],
 ])("gRPC status %d at one of two endpoints causes %d ejections", (status, ejections) => {
-  const service = new Service((_, endpoint) => (endpoint === 0 ? status : 0));
+  const service = new TwoEndpoints((_, endpoint) => (endpoint === 0 ? status : 0));
   const failed = service.failures("/a.A/Get", GRPC);
   expect(service.ejections).toBe(ejections);
   // The first failure may precede the first success elsewhere, and then does not count.
@@ -85,19 +85,19 @@ test.each([
   ["the agent ends the call", 1_000],
   ["the client cancels the call", 490],
 ])("an endpoint that hangs is ejected if %s at the deadline", (_, waitMs) => {
-  const service = new Service(hangsAtOne);
+  const service = new TwoEndpoints(hangsAtOne);
   expect(service.failures("/a.A/Get", within(500), waitMs)).toBeLessThanOrEqual(3);
   expect(service.ejections).toBe(1);
 });
 
 test("a call that its client cancels early ejects no endpoint", () => {
-  const service = new Service(hangsAtOne);
+  const service = new TwoEndpoints(hangsAtOne);
   expect(service.failures("/a.A/Get", within(5_000), 500)).toBe(10);
   expect(service.ejections).toBe(0);
 });
 
 test("short deadlines and unknown methods eject no healthy endpoint", () => {
-  const service = new Service(healthy);
+  const service = new TwoEndpoints(healthy);
   expect(service.failures("/a.A/Get", GRPC, 100)).toBe(0);
   expect(service.failures("/a.A/Get", within(1), 100)).toBe(20);
   expect(service.failures("/a.A/Get", within(APP_MS - 20), 100)).toBe(20);
@@ -106,7 +106,7 @@ test("short deadlines and unknown methods eject no healthy endpoint", () => {
 });
 
 test("an app that reports a short deadline as exceeded is not ejected", () => {
-  const service = new Service((request) => (request.includes("grpc-timeout") ? 4 : 0));
+  const service = new TwoEndpoints((request) => (request.includes("grpc-timeout") ? 4 : 0));
   expect(service.failures("/a.A/Get", GRPC, 100)).toBe(0);
   expect(service.failures("/a.A/Get", within(APP_MS + 20), 100)).toBe(20);
   expect(service.ejections).toBe(0);
@@ -116,19 +116,19 @@ test.each([
   ["shop", 2],
   ["default", 0],
 ])("a short timeout of a route in namespace %s causes %d ejections", (namespace, ejections) => {
-  const service = new Service(healthy, "timeout: 1ms", namespace);
+  const service = new TwoEndpoints(healthy, "timeout: 1ms", namespace);
   expect(service.failures("/", "")).toBe(20);
   expect(service.ejections).toBe(ejections);
 });
 
 test("the timeout of a client's own route ejects an endpoint that hangs", () => {
-  const service = new Service(hangsAtOne, "timeout: 500ms", "default");
+  const service = new TwoEndpoints(hangsAtOne, "timeout: 500ms", "default");
   expect(service.failures("/", "")).toBeLessThanOrEqual(3);
   expect(service.ejections).toBe(1);
 });
 
 test("a client that withholds its request body ejects no endpoint", () => {
-  const service = new Service(() => undefined, "timeout: 500ms");
+  const service = new TwoEndpoints(() => undefined, "timeout: 500ms");
   expect(service.failures("/", "content-length: 1\r\n")).toBe(20);
   expect(service.ejections).toBe(0);
 });
