@@ -19,12 +19,12 @@ interface Request {
 
 export class AttemptHealth {
   readonly #request: Request;
-  readonly #clock: { readonly recentMs: number };
+  readonly #clock: { nowMs(): number };
   /** The gRPC method, or the route of another request. Undefined if no failure of this request needs evidence. */
   #method: string | undefined;
   #startMs = 0;
 
-  constructor(request: Request, clock: { readonly recentMs: number }) {
+  constructor(request: Request, clock: { nowMs(): number }) {
     this.#request = request;
     this.#clock = clock;
   }
@@ -37,7 +37,7 @@ export class AttemptHealth {
   }
 
   startAttempt(): void {
-    if (this.#method !== undefined) this.#startMs = this.#clock.recentMs;
+    if (this.#method !== undefined) this.#startMs = this.#clock.nowMs();
   }
 
   reportStatus(target: Target, status: number): void {
@@ -48,7 +48,7 @@ export class AttemptHealth {
     const verdict = verdictOf(equivalent, cluster.view.outlier?.errorCodes);
     if (this.#method === undefined) cluster.report(target, verdict);
     else if (verdict === "success") {
-      const nowMs = this.#clock.recentMs;
+      const nowMs = this.#clock.nowMs();
       cluster.successes.record(this.#method, target.endpoint.id, nowMs - this.#startMs, nowMs);
       cluster.report(target, verdict);
     } else if (grpc.status === DEADLINE_EXCEEDED || grpc.status === UNIMPLEMENTED)
@@ -60,7 +60,7 @@ export class AttemptHealth {
     const { plan } = this.#request;
     if (plan === undefined) return;
     if (by === "route" && !hasClientTimeout(plan)) plan.cluster?.report(target, "no_answer");
-    else this.#reportWithEvidence(target, "no_answer", this.#clock.recentMs - this.#startMs);
+    else this.#reportWithEvidence(target, "no_answer", this.#clock.nowMs() - this.#startMs);
   }
 
   #reportWithEvidence(target: Target, verdict: Verdict, allowedMs: number): void {
