@@ -1,11 +1,11 @@
-// Plans a tap for one config version: the hosts to query, the CEL filter for each, and the
+// Plans a tap for one config version: the hosts to query, the filter for each, and the
 // namespaces whose tap role it requires. Pure.
 
 import { accountOf } from "../../agent/api/schema/spiffe.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
 import type { ExplainError } from "../../agent/api/session/explain.ts";
 import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
-import type { Tap, TapRequest, TapSide } from "../../agent/api/session/taps.ts";
+import type { Tap, TapFilter, TapRequest, TapSide } from "../../agent/api/session/taps.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
 import {
@@ -28,9 +28,6 @@ export interface TapPlan {
   warnings(): string[];
 }
 
-/** Requests contain only printable ASCII, for which a JSON string is also a valid CEL string. */
-const quoted = (text: string | readonly string[]): string => JSON.stringify(text);
-
 export function planTap(
   request: TapRequest,
   directory: Directory,
@@ -52,16 +49,8 @@ export function planTap(
   const plan = { target: service?.host ?? request.target, side, namespaces, warnings };
   if (side === "callers") {
     if (service === undefined) return err(NEEDS_SERVICE);
-    const filter = [
-      `ironmesh.direction == "outbound"`,
-      `ironmesh.service == ${quoted(service.host)}`,
-      ...conditions.value,
-    ];
-    const hostTap = {
-      filter: filter.join(" && "),
-      workloads: [],
-      direction: "outbound",
-    } as const;
+    const filter = { ...conditions.value, service: { hosts: [service.host], ports: [] } };
+    const hostTap = { filter, workloads: [], direction: "outbound" } as const;
     // The service's own role suffices only if its workloads would receive these requests anyway. A
     // ServiceEntry must not expose other namespaces' requests.
     const isOwn =
@@ -76,15 +65,12 @@ export function planTap(
   const endpoints = Map.groupBy(facts.endpointsOf(plan.target), ({ host }) => host);
   const hosts = [...Map.groupBy(placements, ({ host }) => host)].map(([host, some]) => {
     const names = [...new Set(some.map(({ name }) => name))];
-    const filter = [
-      `ironmesh.direction == ${quoted(side)}`,
-      `ironmesh.workload in ${quoted(names)}`,
-      ...(side === "inbound" && service
-        ? [serviceCondition(service.host, endpoints.get(host) ?? [])]
-        : []),
+    const filter = {
       ...conditions.value,
-    ];
-    return [host, { filter: filter.join(" && "), workloads: names, direction: side }] as const;
+      ...(side === "inbound" &&
+        service && { service: serviceCondition(service.host, endpoints.get(host) ?? []) }),
+    };
+    return [host, { filter, workloads: names, direction: side }] as const;
   });
   return ok({ ...plan, hosts: new Map(hosts) });
 }
@@ -93,33 +79,17 @@ export function planTap(
  * Also matches by port. An agent records a plaintext request under the port's first service, and
  * one to a discovered service under the Workload's.
  */
-function serviceCondition(service: string, endpoints: readonly CatalogEndpoint[]): string {
+function serviceCondition(service: string, endpoints: readonly CatalogEndpoint[]) {
   const ports = new Set(endpoints.flatMap((one) => one.ports.map(({ targetPort }) => targetPort)));
-  const byPort = [...ports].map((port) => ` || destination.address.endsWith(":${port}")`);
-  return `(ironmesh.service in ${quoted([service, "unknown"])}${byPort.join("")})`;
+  return { hosts: [service, "unknown"], ports: [...ports] };
 }
 
-/**
- * Builds conditions only on fields that a tap shows. A filter on a query string or header would
- * reveal it bit by bit.
- */
-function conditionsOf(request: TapRequest, directory: Directory): Result<string[], ExplainError> {
+function conditionsOf(request: TapRequest, directory: Directory): Result<TapFilter, ExplainError> {
   const { statuses, isFailed, minDurationMs, from, method, pathPrefix } = request;
   const caller = from === undefined ? undefined : findCaller(directory, from);
   if (caller?.ok === false) return caller;
-  const identity = caller?.value.identity;
-  const conditions = [
-    isFailed && "ironmesh.failed",
-    statuses && `(${statuses.map(statusCondition).join(" || ")})`,
-    minDurationMs && `request.duration >= duration("${minDurationMs}ms")`,
-    caller &&
-      (identity
-        ? `connection.uri_san_peer_certificate == ${quoted(identity)}`
-        : "!has(source.principal)"),
-    method && `request.method == ${quoted(method)}`,
-    pathPrefix && `request.url_path.startsWith(${quoted(pathPrefix)})`,
-  ];
-  return ok(conditions.filter((one) => typeof one === "string"));
+  const identity = caller && (caller.value.identity ?? "");
+  return ok({ statuses, isFailed, minDurationMs, identity, method, pathPrefix });
 }
 
 /**
@@ -139,11 +109,6 @@ function warningsOf({ from }: TapRequest, directory: Directory): string[] {
   const hint = near === undefined ? "" : `; did you mean ${near}?`;
   return [`--from: no workload or host has the identity ${identity}${hint}`];
 }
-
-const statusCondition = (status: string): string =>
-  status.endsWith("xx")
-    ? `response.code >= ${status[0]}00 && response.code <= ${status[0]}99`
-    : `response.code == ${status}`;
 
 const withAdvice = (refusal: ExplainError, advice: string): ExplainError =>
   refusal.code === "unknown_name"

@@ -13,6 +13,7 @@ export const TAP_RATE_MAX = 500;
 export const TAIL_MAX = 100;
 /** Maximum total length of the lines in one agent response. */
 export const TAP_CHARS_MAX = 524_288;
+/** Of the JSON of a TapFilter and its workloads. */
 export const TAP_FILTER_CHARS_MAX = 32_768;
 
 /** `tap`: all calls, with few fields. `logs`: the calls that the access log writes, with all fields. */
@@ -67,21 +68,29 @@ export type HostCalls =
   /** Without `error`, the host's agent has no session with this server. */
   | { readonly host: string; readonly error?: string | undefined };
 
+/**
+ * A call must meet all conditions. They read only fields that a tap shows, because a condition on a
+ * query string or header would reveal it bit by bit.
+ */
+export interface TapFilter
+  extends Pick<TapRequest, "statuses" | "isFailed" | "minDurationMs" | "method" | "pathPrefix"> {
+  /** The call is for one of these hosts, or its local address has one of `ports`. */
+  readonly service?: { readonly hosts: readonly string[]; readonly ports: readonly number[] };
+  /** The client's SPIFFE ID. Empty: clients without one. */
+  readonly identity?: string | undefined;
+}
+
 /** The tap that a server requests from an agent. */
 export interface Tap {
   readonly id: string;
   /** The same for all taps of one operator. */
   readonly holder?: string | undefined;
   readonly kind: TapKind;
-  /** In CEL (agent/api/telemetry/call-filter.ts). */
-  readonly filter: string;
+  readonly filter: TapFilter;
   readonly rate: number;
   readonly tail: number;
   readonly charsMax: number;
-  /**
-   * `NAMESPACE/NAME` of the workloads that the response's `isLogged` refers to. Empty: any
-   * workload.
-   */
+  /** `NAMESPACE/NAME` of the workloads whose calls it selects. Empty: any workload. */
   readonly workloads: readonly string[];
   readonly direction: "inbound" | "outbound";
 }

@@ -9,12 +9,13 @@ import {
   type LoggedCall,
   ownWorkloadOf,
   truncate,
+  withoutQuery,
 } from "../../base/format/logged-call.ts";
 import { formatTime, unknownTimeSpecifier } from "../../base/format/time-format.ts";
 import { escapeJsonForTerminal } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { GRPC_STATUSES } from "../schema/grpc-status.ts";
-import { headerReader, withoutQuery } from "./call-filter.ts";
+import { headerReader } from "./call-filter.ts";
 
 /** Istio's default: https://istio.io/latest/docs/tasks/observability/logs/access-log/#default-access-log-format */
 export const ISTIO_TEXT_FORMAT =

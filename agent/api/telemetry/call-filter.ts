@@ -2,7 +2,12 @@
 // load this file, so it imports no schema. Attribute names are Envoy's:
 // https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/advanced/attributes
 import { type CelEnvironment, compileCel } from "../../base/format/cel.ts";
-import { directionOf, type LoggedCall, ownWorkloadOf } from "../../base/format/logged-call.ts";
+import {
+  directionOf,
+  type LoggedCall,
+  ownWorkloadOf,
+  withoutQuery,
+} from "../../base/format/logged-call.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { parseDuration } from "../schema/duration.ts";
 
@@ -56,9 +61,6 @@ export function headerReader(
   const own = (of === "request" ? REQUEST_FIELDS : RESPONSE_FIELDS).get(name);
   return ok(own ?? ((call) => call.header(of, name)));
 }
-
-export const withoutQuery = (target: string | undefined): string | undefined =>
-  target?.split("?", 1)[0];
 
 /** In the order of their bits in Envoy's CoreResponseFlag. */
 const FLAGS =

@@ -90,6 +90,9 @@ export const recordedCall = (
 export const LINE_BYTES_MAX = 4_000;
 const VALUE_CHARS_MAX = 2_048;
 
+export const withoutQuery = (target: string | undefined): string | undefined =>
+  target?.split("?", 1)[0];
+
 export const truncate = (value: string, charsMax: number): string =>
   value.length > charsMax ? `${value.slice(0, charsMax)}...` : value;
 

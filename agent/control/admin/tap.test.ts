@@ -17,7 +17,7 @@ test("an operator that holds all taps yields to others, down to an equal share",
       { send: (one) => void (one.type === "tap" && handler.onReply(one.requestId, calls)) },
     ],
   });
-  const fixed = { kind: "tap", direction: "inbound", filter: "true", workloads: [] };
+  const fixed = { kind: "tap", direction: "inbound", filter: {}, workloads: [] };
   /** Polls more taps than the limit allows, and returns how many were served. */
   const served = async (holder: string): Promise<number> => {
     let count = 0;

@@ -10,9 +10,9 @@ import {
   TAP_RATE_MAX,
   TAPS_MAX,
   type Tap,
+  type TapFilter,
   type TapResult,
 } from "../../api/session/taps.ts";
-import { compileCallFilter } from "../../api/telemetry/call-filter.ts";
 import type { Clock, Timers } from "../../base/clock.ts";
 import { interleave } from "../../base/interleave.ts";
 import type { Log } from "../../base/log.ts";
@@ -142,6 +142,28 @@ function isRecall(value: unknown): value is RecordingQuery {
   );
 }
 
+/** An unknown condition is rejected, because the tap would show more calls than requested. */
+function isFilter(value: unknown): value is TapFilter {
+  if (typeof value !== "object" || value === null) return false;
+  const {
+    service = { hosts: [], ports: [] },
+    statuses = [],
+    isFailed = false,
+    minDurationMs = 0,
+    identity = "",
+    method = "",
+    pathPrefix = "",
+    ...unknown
+  }: TapFilter = value;
+  return (
+    [service?.hosts, service?.ports, statuses].every(Array.isArray) &&
+    [identity, method, pathPrefix].every((text) => typeof text === "string") &&
+    typeof isFailed === "boolean" &&
+    typeof minDurationMs === "number" &&
+    Object.keys(unknown).length === 0
+  );
+}
+
 function parseTap(value: unknown): Tap | undefined {
   const tap = (value ?? {}) as Tap;
   const { id, kind, filter, workloads, direction } = tap;
@@ -155,8 +177,7 @@ function parseTap(value: unknown): Tap | undefined {
     isWithin(tap.tail, 0, TAIL_MAX) &&
     isWithin(tap.charsMax, 1, TAP_CHARS_MAX) &&
     Array.isArray(workloads) &&
-    typeof filter === "string" &&
-    filter.length <= TAP_FILTER_CHARS_MAX &&
-    compileCallFilter(filter).ok;
+    isFilter(filter) &&
+    JSON.stringify([filter, workloads]).length <= TAP_FILTER_CHARS_MAX;
   return isTap ? tap : undefined;
 }

@@ -244,7 +244,7 @@ test("an older agent ignores the access log fields instead of failing closed", (
 const TAP: Tap = {
   id: "a",
   kind: "tap",
-  filter: "true",
+  filter: {},
   rate: 1,
   tail: 0,
   charsMax: 9_999,
@@ -269,15 +269,42 @@ test("a tap works without a log, omits the query, is rate limited, and ends with
   expect(accessLog.isOn).toBe(false);
 });
 
+test("a tap shows only the calls that meet all of its conditions", () => {
+  const { outputs, request } = logged("");
+  const identity = "spiffe://mesh/ns/default/sa/client";
+  const isShown = (filter: Tap["filter"], other: Partial<Tap> = {}): boolean => {
+    const tap = { ...TAP, rate: 500, filter, ...other };
+    outputs.read(tap);
+    request("/a?b");
+    return outputs.read(tap).lines.length > 0;
+  };
+  expect(isShown({ statuses: ["503", "2xx"], identity, method: "GET", pathPrefix: "/a" })).toBe(
+    true,
+  );
+  expect(isShown({ statuses: ["200"], service: { hosts: [], ports: [8080] } })).toBe(true);
+  const others: Tap["filter"][] = [
+    { statuses: ["201", "5xx"] },
+    { isFailed: true },
+    { minDurationMs: 1_000 },
+    { identity: "" },
+    { method: "PUT" },
+    { pathPrefix: "/a?" },
+    { service: { hosts: ["other"], ports: [80] } },
+  ];
+  expect(others.filter((filter) => isShown(filter))).toEqual([]);
+  expect(isShown({}, { direction: "outbound" })).toBe(false);
+  expect(isShown({}, { workloads: ["default/other"] })).toBe(false);
+});
+
 test("tailing the logs returns only logged calls, including earlier ones", () => {
-  const filter = { expression: "request.path != '/quiet'" };
+  const filter = { expression: "request.path != '/a-quiet'" };
   const { outputs, request } = logged(logging("default/a", { ...to("envoy"), filter }));
-  const tap: Tap = { ...TAP, kind: "logs", tail: 5, filter: "request.path != '/other'" };
+  const tap: Tap = { ...TAP, kind: "logs", tail: 5, filter: { pathPrefix: "/a" } };
   const paths = (lines: readonly string[]) => lines.map((line) => JSON.parse(line).path);
-  for (const path of ["/before", "/quiet", "/other"]) request(path);
-  expect(paths(outputs.read(tap).earlier)).toEqual(["/before"]);
-  for (const path of ["/after", "/quiet", "/other"]) request(path);
-  expect(paths(outputs.read(tap).lines)).toEqual(["/after"]);
+  for (const path of ["/a1", "/a-quiet", "/other"]) request(path);
+  expect(paths(outputs.read(tap).earlier)).toEqual(["/a1"]);
+  for (const path of ["/a2", "/a-quiet", "/other"]) request(path);
+  expect(paths(outputs.read(tap).lines)).toEqual(["/a2"]);
 });
 
 test("the debug log names the endpoint and the reason of a failed attempt, and no query", () => {

@@ -155,7 +155,7 @@ export class AccessOutputs implements CallListener {
     const isLogged =
       this.#deps.accessLog.mode !== "off" ||
       names.some((name) => this.#rules.get(name)?.[tap.direction].length);
-    return { ...this.#taps.read(tap, checked(compileCallFilter(tap.filter))), isLogged };
+    return { ...this.#taps.read(tap), isLogged };
   }
 }
 

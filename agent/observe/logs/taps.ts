@@ -2,8 +2,8 @@
 // until the main thread reads them.
 
 import { TAIL_MAX, TAP_CHARS_MAX, TAP_LEASE_MS, type Tap } from "../../api/session/taps.ts";
-import { type CallFilter, withoutQuery } from "../../api/telemetry/call-filter.ts";
 import type { Clock, Timer, Timers } from "../../base/clock.ts";
+import { portIn } from "../../base/format/field-format.ts";
 import {
   calledIdentityOf,
   directionOf,
@@ -11,6 +11,7 @@ import {
   type LoggedCall,
   ownWorkloadOf,
   recordedCall,
+  withoutQuery,
 } from "../../base/format/logged-call.ts";
 import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 
@@ -33,7 +34,6 @@ const HISTORIES_MAX = 256;
 
 interface ActiveTap {
   tap: Tap;
-  filter: CallFilter;
   lease: Timer | undefined;
   lines: string[];
   chars: number;
@@ -64,7 +64,7 @@ export class Taps {
     if (line !== undefined) this.#remember(call, line);
     for (const one of this.#active) {
       const isTap = one.tap.kind === "tap";
-      if ((!isTap && line === undefined) || !one.filter(call)) continue;
+      if ((!isTap && line === undefined) || !isTapped(call, one.tap)) continue;
       if (one.chars >= TAP_CHARS_MAX || !this.#isWithinRate(one.tap)) {
         one.skipped++;
         continue;
@@ -92,13 +92,13 @@ export class Taps {
    * Starts the tap or renews its lease, and returns the buffered calls. The main thread limits
    * the number of taps.
    */
-  read(tap: Tap, filter: CallFilter): Omit<ThreadCalls, "isLogged"> {
+  read(tap: Tap): Omit<ThreadCalls, "isLogged"> {
     const before = this.#active.find((one) => one.tap.id === tap.id);
     before?.lease?.cancel();
-    const next: ActiveTap = { tap, filter, lease: undefined, lines: [], chars: 0, skipped: 0 };
+    const next: ActiveTap = { tap, lease: undefined, lines: [], chars: 0, skipped: 0 };
     next.lease = this.#timers.after(TAP_LEASE_MS, () => this.#replace(next, []));
     this.#replace(before, [next]);
-    const earlier = tap.tail === 0 ? [] : this.#earlier(filter);
+    const earlier = tap.tail === 0 ? [] : this.#earlier(tap);
     return { earlier, lines: before?.lines ?? [], skipped: before?.skipped ?? 0 };
   }
 
@@ -107,15 +107,38 @@ export class Taps {
     this.hasTaps = this.#active.some(({ tap }) => tap.kind === "tap");
   }
 
-  #earlier(filter: CallFilter): string[] {
+  #earlier(tap: Tap): string[] {
     return [...this.#histories.values()]
       .flat()
       .filter(({ traffic, isFailed, line }) =>
-        filter(recordedCall(traffic, isFailed, JSON.parse(line))),
+        isTapped(recordedCall(traffic, isFailed, JSON.parse(line)), tap),
       )
       .map(({ line }) => line);
   }
 }
+
+/** The conditions that read the call's record come last, because building it is expensive. */
+export function isTapped(call: LoggedCall, { direction, workloads, filter }: Tap): boolean {
+  const { service, statuses, isFailed, minDurationMs = 0, identity, method, pathPrefix } = filter;
+  const { status = 0 } = call;
+  return (
+    directionOf(call) === direction &&
+    (workloads.length === 0 || workloads.includes(ownWorkloadOf(call))) &&
+    (!isFailed || call.isFailed) &&
+    call.durationMs >= minDurationMs &&
+    (statuses?.some((one) => one === `${status}` || one === `${Math.floor(status / 100)}xx`) ??
+      true) &&
+    (service === undefined ||
+      service.hosts.includes(call.traffic.service.host) ||
+      (service.ports.length > 0 &&
+        service.ports.includes(Number(portIn(fieldOf(call, "downstream_local_address")))))) &&
+    (identity === undefined || fieldOf(call, "downstream_peer_identity") === identity) &&
+    (!method || fieldOf(call, "method") === method) &&
+    (!pathPrefix || withoutQuery(fieldOf(call, "path"))?.startsWith(pathPrefix) === true)
+  );
+}
+
+const fieldOf = ({ record }: LoggedCall, name: string): string => String(record[name] ?? "");
 
 const TAPPED = [
   ...["start_time", "protocol", "method", "authority", "response_code", "grpc_status"],

@@ -9,8 +9,8 @@ import type {
   OperatorResponse,
 } from "../../../agent/api/operator/operator-api.ts";
 import type { Tap, TapResponse } from "../../../agent/api/session/taps.ts";
-import { compileCallFilter } from "../../../agent/api/telemetry/call-filter.ts";
 import { recordedCall } from "../../../agent/base/format/logged-call.ts";
+import { isTapped } from "../../../agent/observe/logs/taps.ts";
 import { UNKNOWN_PARTY } from "../../../agent/observe/metrics/request-metrics.ts";
 import { TICKET_MS } from "../../../registry/http/routes/taps.ts";
 import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
@@ -78,21 +78,18 @@ test("a host's tap records cannot inject terminal escapes or impersonate another
   );
   expect(out).toBe("- vm1 - -> - GET /a_200__]52;c;x 503 4ms flags=UF");
   expect(err).toContain("vm1: skipped 7 calls");
-  expect(taps.at(-1)?.filter).toEndWith(
-    '(response.code >= 500 && response.code <= 599) && request.url_path.startsWith("/\\"||true")',
-  );
+  expect(taps.at(-1)?.filter).toMatchObject({ statuses: ["5xx"], pathPrefix: '/"||true' });
 });
 
 test("--method, --min-duration and --rate reach the agent", async () => {
   records = [{ workload: "default/web", method: "POST", response_code: 200, duration: 300 }];
   await meshctl(..."tap web --count 1 --method post --min-duration 250ms --rate 7".split(" "));
-  const filter = compileCallFilter(taps.at(-1)?.filter ?? "");
   const matches = (method: string, duration: number): boolean => {
     const destination = { ...UNKNOWN_PARTY, namespace: "default", workload: "web" };
     const service = { host: "web.default.mesh" };
     const ends = { source: UNKNOWN_PARTY, destination, service, security: "none" };
     const call = recordedCall({ reporter: "destination", ...ends }, false, { method, duration });
-    return filter.ok && filter.value(call);
+    return isTapped(call, taps.at(-1) as Tap);
   };
   expect([matches("POST", 250), matches("POST", 249), matches("GET", 250)]).toEqual([
     true,
@@ -122,14 +119,13 @@ test("a tap includes requests to a port shared by two services, which the agent 
   const metadata = { name: "both", namespace: "default" };
   await mesh.apply([{ apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata, spec }]);
   await eventually("the new version", async () => (await meshctl("logs", "two")).exitCode === 0);
-  const filter = compileCallFilter(taps.at(-1)?.filter ?? "");
   const matches = (name: string, port: number): boolean => {
     const destination = { ...UNKNOWN_PARTY, namespace: "default", workload: "both" };
     const service = { host: `${name}.default.mesh` };
     const ends = { source: UNKNOWN_PARTY, destination, service, security: "none" };
     const record = { downstream_local_address: `127.0.0.1:${port}` };
     const call = recordedCall({ reporter: "destination", ...ends }, false, record);
-    return filter.ok && filter.value(call);
+    return isTapped(call, taps.at(-1) as Tap);
   };
   expect([matches("two", 7_001), matches("one", 7_001), matches("other", 7_002)]).toEqual([
     true,
