@@ -47,6 +47,17 @@ test("the agent, worker and CLI entry points load only the packages of the data 
   expect(await atStart("cli/options/agent-options.ts")).toEqual([]);
 });
 
+test("only the evaluator loads the CEL library, so a host without expressions never does", async () => {
+  for (const file of [
+    "thread/compiler.ts",
+    "observe/logs/access-outputs.ts",
+    "control/admin/tap.ts",
+  ])
+    expect([file, ...(await loadedAtStart(join(import.meta.dir, "..", file)))]).not.toContain(
+      "@bufbuild/cel",
+    );
+});
+
 test("agent startup loads no large runtime module, each of which delays traffic by 3 to 13 ms", async () => {
   const packages = await loadedAtStart(join(import.meta.dir, "../main.ts"));
   expect([...packages].filter((name) => /^(?:node|bun):/.test(name)).sort()).toEqual([

@@ -1,4 +1,5 @@
 // The view of a request and its client that policies and routing evaluate.
+import type { TlsParameters } from "../base/net/tls-settings.ts";
 import type { EndUser } from "./end-user.ts";
 
 /** The request attributes that policies can read. The proxy decodes each one lazily. */
@@ -57,4 +58,6 @@ export interface Caller {
   /** SPIFFE ID from mTLS; undefined for plaintext. */
   readonly identity: string | undefined;
   readonly address: string;
+  /** Of its mTLS connection. Only telemetry reads it. */
+  readonly tls?: TlsParameters | undefined;
 }

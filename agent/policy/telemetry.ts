@@ -37,8 +37,11 @@ export interface MetricsOverride {
   readonly metric?: string | undefined;
   readonly reporter?: "source" | "destination" | undefined;
   readonly isDisabled?: boolean | undefined;
-  /** An empty value removes the label. */
-  readonly tags: readonly (readonly [name: string, value: string])[];
+  /** An empty value removes the label. An expression is in CEL. */
+  readonly tags: readonly (readonly [
+    name: string,
+    value: string | { readonly expression: string },
+  ])[];
 }
 
 export interface Tracing {
@@ -95,6 +98,6 @@ export interface LogCollector {
 export interface AccessRule {
   readonly to: LogDestination | LogCollector;
   readonly format: LogFormat;
-  /** In CEL (agent/api/telemetry/call-filter.ts). Absent: every call. */
+  /** In CEL (agent/api/telemetry/expression.ts). Absent: every call. */
   readonly filter?: string | undefined;
 }

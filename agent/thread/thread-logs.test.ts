@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import type { FromThread } from "../control/supervisor/thread-messages.ts";
+import { SeriesTable } from "../observe/metrics/series.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import { ThreadLogs } from "./thread-logs.ts";
 
@@ -10,6 +11,7 @@ test("after a burst of 100, a thread writes a debug message 20 times a second an
   const sent: FromThread[] = [];
   const { log } = new ThreadLogs("off", {
     loop: clock as unknown as Loop,
+    metrics: new SeriesTable({ cells: 1 }, () => {}),
     send: (message) => sent.push(message),
     fail() {},
   });

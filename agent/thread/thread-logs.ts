@@ -1,18 +1,22 @@
 // A data thread's logs, which it sends to the main thread for writing. The code for formats,
-// filters and taps is loaded on demand.
+// taps and expressions is loaded on demand.
 import type { Tap } from "../api/session/taps.ts";
 import type { Clock } from "../base/clock.ts";
 import { KeyedRateLimiter } from "../base/keyed-rate-limiter.ts";
+import { Lazy } from "../base/lazy.ts";
 import type { Log, LogFields, LogLevel } from "../base/log.ts";
 import type { FromThread } from "../control/supervisor/thread-messages.ts";
 import { ACCESS_LOG_DEFAULTS, AccessLog, type AccessLogMode } from "../observe/logs/access-log.ts";
 import type { AccessOutputs, OpenLogExport } from "../observe/logs/access-outputs.ts";
 import { FlightRecorder } from "../observe/logs/flight-recorder.ts";
+import type { SeriesTable } from "../observe/metrics/series.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
+import type { AccessRule } from "../policy/telemetry.ts";
 
 interface ThreadLogsDeps {
   readonly loop: Loop;
+  readonly metrics: SeriesTable;
   send(message: FromThread): void;
   /** Terminates the thread. */
   fail(error: unknown): void;
@@ -26,6 +30,15 @@ export class ThreadLogs {
   #outputs: AccessOutputs | undefined;
   #openExport: OpenLogExport | undefined;
   #loading: Promise<AccessOutputs> | undefined;
+  readonly #expressions = new Lazy(async () => {
+    const { loop, metrics } = this.#deps;
+    const { Evaluator } = await loop.waitFor(import("../observe/expressions/evaluator.ts"));
+    const { ExpressionTags } = await loop.waitFor(
+      import("../observe/expressions/expression-tags.ts"),
+    );
+    const evaluator = new Evaluator();
+    return { evaluator, tags: new ExpressionTags(metrics, evaluator) };
+  });
 
   constructor(mode: AccessLogMode, deps: ThreadLogsDeps) {
     this.#deps = deps;
@@ -45,24 +58,32 @@ export class ThreadLogs {
     if (mode !== "off") this.#withOutputs(() => {});
   }
 
-  /** Calls `serve` once the snapshot's logs are set up, so that its first call is logged too. */
+  /** Calls `serve` once the snapshot's logs and tags are set up, so that they see its first call. */
   update(snapshot: Snapshot, loadExports: () => Promise<OpenLogExport>, serve: () => void): void {
-    const rules = [snapshot.host, ...snapshot.workloads].flatMap(({ telemetry }) =>
-      Object.values(telemetry?.accessLogs ?? {}).flat(),
+    const all = [snapshot.host, ...snapshot.workloads].flatMap(({ telemetry }) => telemetry ?? []);
+    const rules = all.flatMap(({ accessLogs = {} }) =>
+      Object.values<readonly AccessRule[]>(accessLogs).flat(),
     );
+    const hasTags = all
+      .flatMap(({ metrics = [] }) => metrics.flatMap(({ overrides }) => overrides))
+      .some(({ tags }) => tags.some(([, value]) => typeof value !== "string"));
     const update = (outputs: AccessOutputs | undefined): void => {
-      outputs?.update(snapshot, this.#openExport);
+      const { evaluator, tags } = this.#expressions.value ?? {};
+      outputs?.update(snapshot, { openExport: this.#openExport, evaluator });
+      tags?.update(snapshot);
+      this.access.tags = hasTags ? tags : undefined;
       serve();
     };
-    if (rules.length === 0) update(this.#outputs);
-    else if (this.#openExport !== undefined || rules.every(({ to }) => to.is !== "otlp"))
-      this.#withOutputs(update);
+    const loads: Promise<unknown>[] = [];
+    if (this.#openExport === undefined && rules.some(({ to }) => to.is === "otlp"))
+      loads.push(loadExports().then((open) => (this.#openExport = open)));
+    if (this.#expressions.value === undefined && (hasTags || rules.some(({ filter }) => filter)))
+      loads.push(this.#expressions.load());
+    if (rules.length === 0 && !hasTags) update(this.#outputs);
+    else if (loads.length === 0) this.#withOutputs(update);
     else
-      loadExports()
-        .then((open) => {
-          this.#openExport = open;
-          this.#withOutputs(update);
-        })
+      Promise.all(loads)
+        .then(() => this.#withOutputs(update))
         .catch(this.#deps.fail);
   }
 

@@ -85,7 +85,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     resources: threadResources(),
     tid: ownThreadId(),
   });
-  const logs = new ThreadLogs(config.accessLog, { loop, send, fail });
+  const logs = new ThreadLogs(config.accessLog, { loop, metrics, send, fail });
   const { log, access: accessLog } = logs;
   const bugs = metrics.counter("ironmesh_internal_errors_total");
   const bug = (error: unknown): void => {

@@ -1,8 +1,6 @@
 // Tests that `meshctl validate` accepts real-world Istio documents, unless Istio or Kubernetes
 // rejects them too. Agents must be able to compile every accepted document.
 import { expect, test } from "bun:test";
-import { parse } from "yaml";
-import type { TelemetrySpec } from "../../agent/api/telemetry/telemetry.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { meshctl } from "../support/base/cli-terminal.ts";
 import { compileDocuments } from "../support/mesh/document-mesh.ts";
@@ -53,6 +51,17 @@ const REFUSED: Readonly<Record<string, Readonly<Record<string, string>>>> = {
     "spec.rules[0].matches[0].value": UNKNOWN_FIELD,
   },
   "ServiceEntry default/fjordze": { apiVersion: "Istio has no version v1apha3" },
+  "Telemetry default/amberam": Object.fromEntries(
+    [
+      "destination_address",
+      "destination_port",
+      "requested_server_name",
+      "upstream_request_attempt_count",
+    ].map((tag) => [
+      `spec.metrics[0].overrides[0].tagOverrides.${tag}.value`,
+      "Envoy: no such function or attribute, since the names in this document are anonymized",
+    ]),
+  ),
   "VirtualService willowpe-tulipxe/willowpe-tulipxe": {
     "spec.http[0].timeout": "Istio: duration must be greater than 1ms",
   },
@@ -81,18 +90,6 @@ const WARNED: Readonly<Record<string, readonly [path: string, message: string]>>
 const ALONE =
   /: there is none$|there is no such service|is not in the MeshConfig's `extensionProviders`/;
 
-/** Paths of metric tag values that are expressions. These are rejected as unsupported. */
-function notYetIn(text: string): string[] {
-  const { metrics = [] }: TelemetrySpec = text.includes("tagOverrides") ? parse(text).spec : {};
-  return metrics.flatMap(({ overrides = [] }, i) =>
-    overrides.flatMap(({ tagOverrides = {} }, j) =>
-      Object.entries(tagOverrides)
-        .filter(([, { value }]) => value !== undefined && !/^['"]/.test(value))
-        .map(([name]) => `spec.metrics[${i}].overrides[${j}].tagOverrides.${name}.value`),
-    ),
-  );
-}
-
 interface Validated {
   readonly isValid: boolean;
   readonly problems: readonly Problem[];
@@ -113,16 +110,14 @@ test("each document is accepted, or rejected only for its listed reasons", async
     const problems = await validate(text);
     const paths = problems.map(([path]) => path);
     const [warned, message = ""] = WARNED[title] ?? [];
-    const expected = [...Object.keys(REFUSED[title] ?? {}), ...notYetIn(text)];
+    const expected = Object.keys(REFUSED[title] ?? {});
     expect([title, ...paths]).toEqual([title, ...(warned === undefined ? expected : [warned])]);
     if (warned !== undefined) expect(problems[0]?.[1]).toContain(message);
   }
 });
 
 test("agents compile each accepted document and warn only about unresolved references", () => {
-  const others = USER_DOCUMENTS.filter(
-    ({ title, text }) => !(title in REFUSED || title in WARNED || notYetIn(text).length > 0),
-  );
+  const others = USER_DOCUMENTS.filter(({ title, text }) => !(title in REFUSED || title in WARNED));
   for (const { title, text } of others) {
     const unexpected = compileDocuments(text).problems.filter(({ reason }) => !ALONE.test(reason));
     expect([title, ...unexpected]).toEqual([title]);

@@ -15,7 +15,7 @@ import { formatTime, unknownTimeSpecifier } from "../../base/format/time-format.
 import { escapeJsonForTerminal } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { GRPC_STATUSES } from "../schema/grpc-status.ts";
-import { headerReader } from "./call-filter.ts";
+import { headerReader } from "./call-attributes.ts";
 
 /** Istio's default: https://istio.io/latest/docs/tasks/observability/logs/access-log/#default-access-log-format */
 export const ISTIO_TEXT_FORMAT =
@@ -224,6 +224,12 @@ function addressOperators(prefix: string, name: string): { readonly [operator: s
   };
 }
 
+/** From the upstream's response head to the last byte. Absent unless that response was completed. */
+const responseTxDuration = ({ responseMs, durationMs, record }: LoggedCall): Value =>
+  responseMs === undefined || record["response_code_details"] !== "via_upstream"
+    ? undefined
+    : Math.round(durationMs - responseMs);
+
 const PLAIN = new Map<string, Reader>(
   Object.entries<Reader>({
     PROTOCOL: field("protocol"),
@@ -235,7 +241,9 @@ const PLAIN = new Map<string, Reader>(
     BYTES_RECEIVED: field("bytes_received"),
     BYTES_SENT: field("bytes_sent"),
     DURATION: field("duration"),
+    REQUEST_DURATION: ({ requestMs }) => requestMs && Math.round(requestMs),
     RESPONSE_DURATION: ({ responseMs }) => responseMs && Math.round(responseMs),
+    RESPONSE_TX_DURATION: responseTxDuration,
     STREAM_ID: field("request_id"),
     TRACE_ID: field("trace_id"),
     ROUTE_NAME: field("route_name"),
@@ -245,6 +253,8 @@ const PLAIN = new Map<string, Reader>(
     ...addressOperators("DOWNSTREAM_DIRECT_REMOTE", "downstream_remote_address"),
     ...addressOperators("DOWNSTREAM_LOCAL", "downstream_local_address"),
     DOWNSTREAM_PEER_URI_SAN: field("downstream_peer_identity"),
+    DOWNSTREAM_TLS_VERSION: ({ tls }) => tls?.version,
+    DOWNSTREAM_TLS_CIPHER: ({ tls }) => tls?.cipher,
     ...addressOperators("UPSTREAM_REMOTE", "upstream_host"),
     UPSTREAM_HOST: field("upstream_host"),
     UPSTREAM_CLUSTER: field("upstream_cluster"),

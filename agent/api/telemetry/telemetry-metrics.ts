@@ -2,23 +2,15 @@
 // https://istio.io/latest/docs/reference/config/telemetry/#Metrics
 import * as z from "zod";
 import { parseDuration } from "../schema/duration.ts";
-import { across, duration, fields, list } from "../schema/schema-parts.ts";
-
-/** Istio's standard metrics, keyed by their names in `match.metric`. */
-export const ISTIO_METRICS = {
-  REQUEST_COUNT: "istio_requests_total",
-  REQUEST_DURATION: "istio_request_duration_milliseconds",
-  REQUEST_SIZE: "istio_request_bytes",
-  RESPONSE_SIZE: "istio_response_bytes",
-  TCP_OPENED_CONNECTIONS: "istio_tcp_connections_opened_total",
-  TCP_CLOSED_CONNECTIONS: "istio_tcp_connections_closed_total",
-  TCP_SENT_BYTES: "istio_tcp_sent_bytes_total",
-  TCP_RECEIVED_BYTES: "istio_tcp_received_bytes_total",
-  GRPC_REQUEST_MESSAGES: "istio_request_messages_total",
-  GRPC_RESPONSE_MESSAGES: "istio_response_messages_total",
-} as const;
+import { across, duration, fields, list, type Report } from "../schema/schema-parts.ts";
+import { parseExpression } from "./expression.ts";
+import { ISTIO_METRICS, literalOf } from "./metric-tags.ts";
 
 const TAGS_MAX = 32;
+const VALUE_CHARS_MAX = 1_024;
+/** Different expressions in one Telemetry, other than texts in quotes. */
+const EXPRESSIONS_MAX = 32;
+const EXPRESSION_CHARS_MAX = 8_192;
 /** Prometheus or the agent sets these. */
 const RESERVED = /^(?:__.*|le|quantile|job|instance|overflow)$/;
 /**
@@ -28,28 +20,21 @@ const RESERVED = /^(?:__.*|le|quantile|job|instance|overflow)$/;
 const MEASURED =
   /^(?:reporter|response_(?:code|flags)|grpc_response_status|request_protocol|connection_security_policy|(?:source|destination)_(?:workload|principal|app|version|canonical|service).*)$/;
 
-/**
- * Returns the text of a CEL string literal without escapes, or undefined for any other expression.
- */
-export const literalOf = (expression: string): string | undefined =>
-  /^(['"])((?:(?!\1)[ -[\]-~]){1,128})\1$/.exec(expression.trim())?.[2];
-
 const tagOverride = fields({
   operation: z.enum(["UPSERT", "REMOVE"]).optional().describe("Default UPSERT."),
   value: z
     .string()
-    .max(256)
+    .max(VALUE_CHARS_MAX)
     .optional()
-    .describe("For UPSERT: a text in quotes, such as `\"'prod'\"`."),
+    .describe(
+      "For UPSERT: [a CEL expression](../tasks/metrics.md#tags-from-expressions) such as `request.host`, or a text in quotes such as `\"'prod'\"`.",
+    ),
 }).check(
   across(({ operation, value }, report) => {
     if (operation === "REMOVE" && value !== undefined)
       report("has no effect with REMOVE: remove it", "value");
-    if (operation !== "REMOVE" && literalOf(value ?? "") === undefined)
-      report(
-        "must be a text in quotes, such as \"'prod'\": other expressions are not supported yet",
-        "value",
-      );
+    if (operation !== "REMOVE" && value === undefined)
+      report("is missing: write an expression, or a text in quotes such as \"'prod'\"", "value");
   }),
 );
 
@@ -64,6 +49,38 @@ const tagOverrides = z.record(z.string(), tagOverride).check(
         report("is measured by the agent: REMOVE it, or choose another name", name);
   }),
 );
+
+type Overrides = readonly { readonly tagOverrides?: z.infer<typeof tagOverrides> | undefined }[];
+
+/** Checks all entries together, because their number bounds the cost of parsing. */
+export function checkTagExpressions(
+  entries: readonly { readonly overrides?: Overrides | undefined }[],
+  report: Report,
+): void {
+  const parsed = new Map<string, ReturnType<typeof parseExpression>>();
+  let chars = 0;
+  const tags = entries.flatMap(({ overrides = [] }, i) =>
+    overrides.flatMap(({ tagOverrides = {} }, j) =>
+      Object.entries(tagOverrides).map(([name, { value }]) => ({
+        value,
+        path: [i, "overrides", j, "tagOverrides", name, "value"],
+      })),
+    ),
+  );
+  for (const { value, path } of tags) {
+    if (value === undefined || value.length > VALUE_CHARS_MAX || literalOf(value)) continue;
+    if (!parsed.has(value)) chars += value.length;
+    if (chars > EXPRESSION_CHARS_MAX || (!parsed.has(value) && parsed.size === EXPRESSIONS_MAX)) {
+      report(
+        `must hold at most ${EXPRESSIONS_MAX} different expressions, with ${EXPRESSION_CHARS_MAX} characters in total: remove some tags`,
+      );
+      return;
+    }
+    const expression = parsed.get(value) ?? parseExpression(value, "tag");
+    parsed.set(value, expression);
+    if (!expression.ok) report(expression.error, ...path);
+  }
+}
 
 const isInterval = (text: string): boolean => {
   const ms = parseDuration(text);

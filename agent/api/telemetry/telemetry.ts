@@ -4,11 +4,12 @@
 
 import * as z from "zod";
 import { across, fields, labels, list, nonEmpty, percentValue } from "../schema/schema-parts.ts";
-import { compileCallFilter } from "./call-filter.ts";
+import { parseExpression } from "./expression.ts";
 import { headerName } from "./otlp-provider.ts";
-import { metricsEntry } from "./telemetry-metrics.ts";
+import { checkTagExpressions, metricsEntry } from "./telemetry-metrics.ts";
 
 const TAGS_MAX = 32;
+const FILTER_CHARS_MAX = 1_024;
 const CREDENTIALS = ["authorization", "proxy-authorization", "cookie"];
 
 const providerRefs = list(
@@ -120,14 +121,15 @@ const accessLogging = fields({
   filter: fields({
     expression: z
       .string()
-      .max(1024)
+      .max(FILTER_CHARS_MAX)
       .check(
         across((expression, report) => {
-          const filter = compileCallFilter(expression);
+          if (expression.length > FILTER_CHARS_MAX) return;
+          const filter = parseExpression(expression, "filter");
           if (!filter.ok) report(filter.error);
         }),
       )
-      .describe("In [a subset of CEL](../tasks/logs.md#filters), such as `response.code >= 500`."),
+      .describe("In [CEL](../tasks/logs.md#filters), such as `response.code >= 500`."),
   })
     .optional()
     .describe("Logs only the calls that match. Default: all."),
@@ -144,6 +146,7 @@ export const telemetrySpec = fields(
       .describe("Workloads of this namespace that it applies to. Default: all."),
     metrics: list(metricsEntry(providerRefs.max(4), workloadMode))
       .max(16)
+      .check(across(checkTagExpressions))
       .optional()
       .describe("Selects traffic metrics and their providers. See docs/tasks/metrics.md."),
     tracing: list(tracing)

@@ -1,6 +1,7 @@
 // The record of a finished request, connection or flow, for the access log and `meshctl tap`. Also
 // formats it as a line of bounded length.
 import { escapeJsonForTerminal } from "../log.ts";
+import type { TlsParameters } from "../net/tls-settings.ts";
 
 /** Uses the field names of Istio's JSON access log. */
 export interface AccessRecord {
@@ -10,6 +11,8 @@ export interface AccessRecord {
 interface CallEnd {
   readonly workload: string;
   readonly namespace: string;
+  readonly app: string;
+  readonly version: string;
   /** SPIFFE ID, or "unknown". */
   readonly principal: string;
 }
@@ -34,6 +37,10 @@ export interface LoggedCall {
   readonly record: AccessRecord;
   /** Time from the start until the upstream's response head. */
   readonly responseMs?: number | undefined;
+  /** Time from the start until the last byte of the request. */
+  readonly requestMs?: number | undefined;
+  /** Set if the agent terminates the client's TLS, or that of its agent. */
+  readonly tls?: TlsParameters | undefined;
   readonly grpcStatus?: string | undefined;
   readonly attempts?: number | undefined;
   /** As received. `name` is in lower case. */
@@ -49,7 +56,7 @@ const workloadNames = new WeakMap<LoggedCall["traffic"], string>();
  * `NAMESPACE/NAME` of the workload on this host, or `unknown/unknown` for a process outside any
  * workload.
  */
-export function ownWorkloadOf({ traffic }: LoggedCall): string {
+export function ownWorkloadOf({ traffic }: Pick<LoggedCall, "traffic">): string {
   const known = workloadNames.get(traffic);
   if (known !== undefined) return known;
   const own = traffic.reporter === "destination" ? traffic.destination : traffic.source;
@@ -73,7 +80,9 @@ export const recordedCall = (
   traffic: LoggedCall["traffic"],
   isFailed: boolean,
   record: AccessRecord,
+  tls?: TlsParameters,
 ): LoggedCall => ({
+  tls,
   traffic,
   isFailed,
   record,

@@ -2,7 +2,7 @@
 // allocate nothing. agent/os implements them on epoll and the runtime's TLS.
 // test/support/network/memory-network.ts implements them in memory, on virtual time.
 import type { PeerExpiry } from "./peer-expiry.ts";
-import type { TlsFacts } from "./tls-settings.ts";
+import type { TlsFacts, TlsParameters } from "./tls-settings.ts";
 
 /**
  * The bytes of an event are in the thread's arena and valid only while the handler runs. For plain
@@ -142,6 +142,8 @@ export interface Stream {
   readonly peerExpiry?: PeerExpiry | undefined;
   /** Set if a gateway terminates the client's TLS. Computed on demand. */
   readonly tls?: TlsFacts | undefined;
+  /** Set on the stream that a TLS listener hands over. It remains after the stream has closed. */
+  readonly tlsParameters?: TlsParameters | undefined;
 }
 
 export interface StreamHandler {
@@ -169,6 +171,8 @@ export interface MeshPeer {
   readonly as?: string | undefined;
   /** The local address that the peer dialled. Accepting side only. */
   readonly at?: string | undefined;
+  /** Accepting side only. */
+  readonly tls?: TlsParameters | undefined;
 }
 
 /** Why a mesh connection was refused; also the label of ironmesh_mesh_refused_total. */

@@ -43,12 +43,16 @@ export interface ClientCertSettings {
   readonly skipsVerification?: true | undefined;
 }
 
-/** Details of a client's TLS session, as reported by the runtime. */
-export interface TlsFacts {
+/** The result of a TLS handshake, as reported by the runtime. */
+export interface TlsParameters {
   /** Such as `TLSv1.3`. */
   readonly version: string;
   /** OpenSSL's name. */
   readonly cipher: string;
+}
+
+/** Details of a client's TLS session. */
+export interface TlsFacts extends TlsParameters {
   /** The client's certificate, if it presented one. */
   readonly certificate?: CertificateFacts | undefined;
 }

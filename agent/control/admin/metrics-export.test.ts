@@ -11,7 +11,10 @@ import {
 import { readResources } from "../../api/read-yaml.ts";
 import type { AgentStatus } from "../../api/session/admin.ts";
 import { SeededRandom } from "../../base/clock.ts";
+import { recordedCall } from "../../base/format/logged-call.ts";
 import { SILENT_LOG } from "../../base/log.ts";
+import { Evaluator } from "../../observe/expressions/evaluator.ts";
+import { ExpressionTags } from "../../observe/expressions/expression-tags.ts";
 import { EdgeSummary } from "../../observe/metrics/edges.ts";
 import {
   RequestFamily,
@@ -20,6 +23,7 @@ import {
 } from "../../observe/metrics/request-metrics.ts";
 import {
   type DroppedSeries,
+  NAMESPACE_TAGGED_SERIES_MAX,
   type SeriesAnnouncement,
   SeriesTable,
 } from "../../observe/metrics/series.ts";
@@ -72,25 +76,32 @@ function agent(cells = 8_192) {
     free: (dropped: DroppedSeries) => table.free(dropped),
   };
   const tables = [view];
+  const tags = new ExpressionTags(table, new Evaluator());
   const call = (
     from: string,
     to: string,
     status = 200,
     reporter: Traffic["reporter"] = "destination",
-  ) =>
-    new RequestFamily(table, {
+    authority = to,
+  ) => {
+    const traffic: Traffic = {
       reporter,
       security: "mutual_tls",
       source: { ...UNKNOWN_PARTY, workload: from, namespace: "default" },
       destination: { ...UNKNOWN_PARTY, workload: to, namespace: "default" },
       service: { host: to, name: to, namespace: "default" },
-    }).record(status, "-", 250, 1, 1);
+    };
+    new RequestFamily(table, traffic).record(status, "-", 250, 1, 1);
+    const record = { authority, response_code: status, response_flags: "-", duration: 250 };
+    tags.request(traffic, recordedCall(traffic, false, record), 1, 1);
+  };
   const scrape = async (inSeconds = false) =>
     (await Array.fromAsync(metrics.scrape(inSeconds))).join("");
   /** Returns the warnings of the compiler. The agent's one workload is default/client. */
   const declare = async (documents: string) => {
     const { client, problems } = compileDocuments(providerDocuments() + documents);
     await metrics.update(client);
+    tags.update(client);
     return problems.map(({ reason }) => reason);
   };
   const pass = async (ms: number) => {
@@ -232,13 +243,16 @@ test("a collector gets every series of its workloads in bounded items, and nothi
   expect(points()).toBe(800);
 });
 
-test("a Telemetry cannot forge a measured label, set a reserved one, or use an expression", () => {
+test("a Telemetry cannot forge a measured label, set a reserved one, or hold an invalid expression", () => {
   const refusals = {
     [`destination_workload: { value: "'bank'" }`]: "is measured by the agent",
     [`le: { value: "'1'" }`]: "is reserved",
     [`my-tag: { value: "'1'" }`]: "must be a label name",
-    "host: { value: request.host }": "other expressions are not supported yet",
-    [`host: { value: "'a' + 'b'" }`]: "other expressions are not supported yet",
+    "host: { value: request.hots }": "request.hots is not supported",
+    "slow: { value: request.duration }": "expected a string, a number or a bool",
+    "host: {}": "is missing",
+    [`${Array.from({ length: 32 }, (_, i) => `t${i}: { value: "${i}" }`)} } }, { tagOverrides: { more: { value: "32" }`]:
+      "at most 32 different expressions",
   };
   for (const [tag, reason] of Object.entries(refusals))
     expect(
@@ -246,6 +260,49 @@ test("a Telemetry cannot forge a measured label, set a reserved one, or use an e
         readResources(forMesh(`{ overrides: [{ tagOverrides: { ${tag} } }] }`), "t.yaml"),
       ),
     ).toContain(reason);
+});
+
+const BY_HOST =
+  "{ match: { metric: REQUEST_COUNT }, tagOverrides: { host: { value: request.host } } }";
+
+test("an expression tag splits only its metric and provider, and no request is counted twice", async () => {
+  const { declare, tables, call, scrape, pass, sent } = agent();
+  await declare(
+    forClient(
+      `{ providers: [{ name: prometheus }], overrides: [${BY_HOST}] }, { providers: [{ name: prometheus }, { name: otel }], reportingInterval: 1s }`,
+    ),
+  );
+  for (const host of ["a.example", "a.example", `"\n\ud800${"b".repeat(200)}`])
+    call("x", "client", 200, "destination", host);
+  call("x", "neighbour");
+  const text = await scrape();
+  expect(sumOf(text, "istio_requests_total", 'host="a.example"')).toBe(2);
+  expect(text).toContain(`host="\\"\ufffd\ufffd${"b".repeat(125)}..."} 1\n`);
+  expect(sumOf(text, "istio_requests_total")).toBe(4);
+  expect(sumOf(text, "istio_request_bytes_count")).toBe(4);
+  expect(text).not.toMatch(/__|istio_request_bytes.*host=|neighbour.*host=/);
+  await pass(2_000);
+  expect(sent.length).toBeGreaterThan(0);
+  expect(JSON.stringify(sent)).not.toContain("a.example");
+  const { edges, omitted } = new EdgeSummary().take(tables);
+  expect([omitted, ...edges.map(({ requests }) => requests)]).toEqual([0, 3, 1]);
+  await declare("");
+  expect(await scrape()).not.toContain("a.example");
+  expect(sumOf(await scrape(), "istio_requests_total")).toBe(4);
+});
+
+test("a namespace's tag values are limited without losing counts, and idle values make room", async () => {
+  const { declare, call, scrape, sweep } = agent();
+  await declare(forClient(`{ overrides: [${BY_HOST}] }`));
+  const request = (host: string) => call("x", "client", 200, "destination", host);
+  for (let i = 0; i < NAMESPACE_TAGGED_SERIES_MAX + 50; i++) request(`h${i}`);
+  const full = await scrape();
+  expect(sumOf(full, "istio_requests_total", 'host="overflow"')).toBe(50);
+  expect(sumOf(full, "istio_requests_total")).toBe(NAMESPACE_TAGGED_SERIES_MAX + 50);
+  await sweep(() => request("h0"));
+  request("new");
+  const hosts = [...(await scrape()).matchAll(/host="(\w+)"/g)].map(([, host]) => host);
+  expect(hosts).toEqual(["h0", "new"]);
 });
 
 test("an export that throws does not end the later ones", async () => {

@@ -11,6 +11,7 @@ import { MetricRules } from "../../observe/metrics/metric-rules.ts";
 import { type Family, prometheusPieces, type TableView } from "../../observe/metrics/prometheus.ts";
 import {
   isOverflow,
+  isTagged,
   SERIES_TABLE_DEFAULTS,
   type SeriesAnnouncement,
 } from "../../observe/metrics/series.ts";
@@ -195,7 +196,8 @@ export class MetricsExport {
 
   /** Starts the sweeps of idle series when needed, and logs the first overflow. */
   onSeries({ name, labels, index }: SeriesAnnouncement): void {
-    if (index >= SWEEP_FROM_CELLS && this.#sweep === undefined) this.#sweepAfter(0);
+    if ((index >= SWEEP_FROM_CELLS || isTagged(labels)) && this.#sweep === undefined)
+      this.#sweepAfter(0);
     if (this.#hasOverflowed || !isOverflow(labels)) return;
     this.#hasOverflowed = true;
     const service = labels["destination_service"];

@@ -7,6 +7,7 @@ import {
   jsonLine,
   type LoggedCall,
 } from "../../base/format/logged-call.ts";
+import type { CallTags } from "../metrics/request-metrics.ts";
 
 export type AccessLogMode = "off" | "on" | "errors";
 
@@ -71,7 +72,9 @@ export class AccessLog extends LineBatch {
   listener: CallListener | undefined;
   /** Receives failed calls, in every mode. */
   recorder: { record(call: LoggedCall): void } | undefined;
-  /** True if a format or filter reads response headers. */
+  /** Set while a metric has expression tags, which read the same details as a log. */
+  tags: CallTags | undefined;
+  /** True if a format or an expression reads response headers. */
   readsResponses = false;
   /** True if a format includes the local address of upstream connections. */
   readsLocalAddresses = false;
@@ -83,12 +86,12 @@ export class AccessLog extends LineBatch {
 
   /** If false, callers need not collect details of a call, and report its end only if it failed. */
   get isOn(): boolean {
-    return this.mode !== "off" || this.listener?.isActive === true;
+    return this.mode !== "off" || this.wantsAll;
   }
 
   /** If false, successful calls have no consumer. */
   get wantsAll(): boolean {
-    return this.mode === "on" || this.listener?.isActive === true;
+    return this.mode === "on" || this.listener?.isActive === true || this.tags !== undefined;
   }
 
   /**

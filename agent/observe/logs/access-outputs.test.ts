@@ -13,10 +13,10 @@ import {
 } from "../../../test/support/telemetry/traced-mesh.ts";
 import { readResources } from "../../api/read-yaml.ts";
 import { TAP_LEASE_MS, type Tap } from "../../api/session/taps.ts";
-import { compileCallFilter } from "../../api/telemetry/call-filter.ts";
 import { LINE_BYTES_MAX } from "../../base/format/logged-call.ts";
 import { failClosedForm } from "../../policy/fail-closed/closed-form.ts";
 import { Capabilities } from "../../policy/fail-closed/document-reader.ts";
+import { Evaluator } from "../expressions/evaluator.ts";
 import { AccessOutputs } from "./access-outputs.ts";
 
 const meshConfig = (spec: object): string => `
@@ -33,8 +33,16 @@ const STDOUT = { accessLogFile: "/dev/stdout" };
 /** Captures the logs of the host that runs `server`. */
 function logged(documents: string) {
   const mesh = new DocumentMesh(documents);
-  const app = { response: OK };
-  serve(mesh, 8080, (end, nth) => respondEach(app.response)(end, nth), "10.0.0.2");
+  const app = { response: OK, send: (_text: string) => {} };
+  serve(
+    mesh,
+    8080,
+    (end, nth) => {
+      app.send = (text) => end.send(bytesOfLatin1(text));
+      return respondEach(app.response)(end, nth);
+    },
+    "10.0.0.2",
+  );
   const { accessLog } = mesh.server.plane.deps;
   let written = "";
   const outputs = new AccessOutputs({
@@ -45,7 +53,7 @@ function logged(documents: string) {
       written += lines;
     },
   });
-  outputs.update(compileDocuments(documents).server);
+  outputs.update(compileDocuments(documents).server, { evaluator: new Evaluator() });
   const request = (target = "/", ...headers: string[]): string => {
     written = "";
     const head = [`GET ${target} HTTP/1.1`, "host: server", ...headers, "", ""].join("\r\n");
@@ -55,7 +63,7 @@ function logged(documents: string) {
     expect(mesh.bugs).toEqual([]);
     return written;
   };
-  return { mesh, app, outputs, accessLog, request };
+  return { mesh, app, outputs, accessLog, request, lines: () => written.trim().split("\n") };
 }
 
 test("accessLogFile writes Istio's default line, without tokens or a forged original path", () => {
@@ -138,23 +146,30 @@ test("filters choose by status, duration and caller, and an absent attribute mat
   }
 });
 
-test("an invalid filter is rejected with its position", () => {
-  for (const [expression, reason] of [
-    ["response.code >= '500'", "character 18: expected int, not string"],
-    ["request.duration > 500", "such as duration('500ms')"],
-    ["response.cod > 1", "character 1: response.cod is not supported"],
-    ["request.path.matches('a')", "known methods are startsWith"],
-    ["request.headers['Authorization'] == 'a'", "holds credentials"],
-    ["response.code = 1", "character 15"],
-    ["response.code", "expected bool"],
-    ["request.path == 'a", "expected text in quotes"],
-    ["true &&", "its end"],
-    ["(".repeat(1_000), "nest at most"],
-  ] as const)
-    expect(compileCallFilter(expression)).toEqual({
-      ok: false,
-      error: expect.stringContaining(reason),
-    });
+test("the durations of a request, its response and their transfer are logged in milliseconds", () => {
+  const accessLogFormat =
+    "%REQUEST_DURATION% %RESPONSE_DURATION% %RESPONSE_TX_DURATION% %DURATION%";
+  const { mesh, app, request, accessLog, lines } = logged(
+    meshConfig({ ...STDOUT, accessLogFormat }),
+  );
+  expect(request()).toMatch(/^0 \d \d \d\n$/);
+  app.response = "";
+  const post = (rest: string): number[] => {
+    const client = mesh.dial("server.default.mesh", 80);
+    client.send(bytesOfLatin1("POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 2\r\n\r\na"));
+    mesh.clock.pass(300);
+    if (rest !== "") client.send(bytesOfLatin1(rest));
+    mesh.clock.pass(100);
+    app.send("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n");
+    mesh.clock.pass(500);
+    if (rest === "") client.stream?.reset();
+    else app.send("x");
+    mesh.clock.pass(100);
+    accessLog.flush();
+    return (lines().at(-1) ?? "").split(" ").map((ms) => Math.round(Number(ms) / 100) * 100);
+  };
+  expect(post("b")).toEqual([300, 400, 500, 900]);
+  expect(post("")).toEqual([Number.NaN, 400, Number.NaN, 900]);
 });
 
 test("files outside the log directory and unknown format operators are rejected", () => {

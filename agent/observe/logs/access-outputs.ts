@@ -3,7 +3,6 @@
 
 import type { Tap } from "../../api/session/taps.ts";
 import { compileFormat, type RenderLine } from "../../api/telemetry/access-format.ts";
-import { type CallFilter, compileCallFilter } from "../../api/telemetry/call-filter.ts";
 import type { Clock, Timers } from "../../base/clock.ts";
 import {
   callLine,
@@ -15,6 +14,7 @@ import type { Result } from "../../base/result.ts";
 import { taskWorkloadOf } from "../../base/task-mark.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { AccessRule, LogCollector, LogDestination } from "../../policy/telemetry.ts";
+import type { Evaluator } from "../expressions/evaluator.ts";
 import { ACCESS_LOG_DEFAULTS, type AccessLog, type CallListener, LineBatch } from "./access-log.ts";
 import { Taps, type ThreadCalls } from "./taps.ts";
 
@@ -43,7 +43,13 @@ export type OpenLogExport = (
 
 interface Rule {
   readonly write: Write;
-  readonly filter: CallFilter | undefined;
+  readonly filter: ((call: LoggedCall) => boolean) | undefined;
+}
+
+/** The parts that a thread loads on demand. Each is required if a rule uses it. */
+export interface LogExtensions {
+  readonly openExport?: OpenLogExport | undefined;
+  readonly evaluator?: Evaluator | undefined;
 }
 
 const NO_RULES: readonly Rule[] = [];
@@ -56,6 +62,7 @@ export class AccessOutputs implements CallListener {
   /** Keyed by ownWorkloadOf(). */
   #rules = new Map<string, { readonly inbound: Rule[]; readonly outbound: Rule[] }>();
   #appliedConfig = "";
+  #evaluator: Evaluator | undefined;
   /** True if any batch has unflushed lines. */
   #hasLines = false;
 
@@ -69,23 +76,23 @@ export class AccessOutputs implements CallListener {
     return this.#rules.size > 0 || this.#taps.hasTaps;
   }
 
-  /**
-   * Rebuilds the rules from a snapshot. `openExport` is required if a rule names a collector. The
-   * compiler has validated all formats and filters.
-   */
-  update({ host, workloads }: Snapshot, openExport?: OpenLogExport): void {
+  /** Rebuilds the rules from a snapshot. The compiler has validated all formats. */
+  update({ host, workloads }: Snapshot, { openExport, evaluator }: LogExtensions = {}): void {
+    this.#evaluator = evaluator;
     const owners = [
       {
         name: "unknown/unknown",
         outboundPort: undefined,
         identity: host.identity,
         logs: host.telemetry?.accessLogs,
+        metrics: host.telemetry?.metrics,
       },
       ...workloads.map(({ namespace, name, labels, outboundPort, identity, telemetry }) => ({
         name: `${namespace}/${taskWorkloadOf(name, labels) ?? name}`,
         outboundPort,
         identity,
         logs: telemetry?.accessLogs,
+        metrics: telemetry?.metrics,
       })),
     ];
     const text = JSON.stringify(owners);
@@ -94,9 +101,11 @@ export class AccessOutputs implements CallListener {
     this.flush();
     this.#batches = new Map();
     this.#rules = new Map();
-    for (const { name, logs, ...owner } of owners) {
+    for (const { name, logs, metrics: _, ...owner } of owners) {
       if (logs === undefined) continue;
-      const compile = ({ to, format, filter }: AccessRule): Rule => {
+      const compile = ({ to, format, filter }: AccessRule): Rule[] => {
+        const compiled = filter === undefined ? undefined : evaluator?.filter(filter);
+        if (compiled?.ok === false) return []; // only a newer server accepts this filter
         const render = (part: typeof format) =>
           checked(compileFormat({ ...format, ...part }, host.name));
         const attributes = format.labels && render({ text: undefined });
@@ -104,21 +113,17 @@ export class AccessOutputs implements CallListener {
           to.is === "otlp"
             ? openExport?.(to, { body: render({}), attributes }, owner)
             : this.#open(to, render({}));
-        return {
-          write: write as Write,
-          filter: filter ? checked(compileCallFilter(filter)) : undefined,
-        };
+        return [{ write: write as Write, filter: compiled?.value }];
       };
       this.#rules.set(name, {
-        inbound: logs.server.map(compile),
-        outbound: logs.client.map(compile),
+        inbound: logs.server.flatMap(compile),
+        outbound: logs.client.flatMap(compile),
       });
     }
     this.#deps.accessLog.readsLocalAddresses = text.includes("%UPSTREAM_LOCAL_");
     const readers = text.replace(/%RESP\(x-envoy-upstream-service-time\)/gi, "");
-    this.#deps.accessLog.readsResponses = /%RESP(?:ONSE_HEADER)?\(|response\s*\.\s*headers/.test(
-      readers,
-    );
+    this.#deps.accessLog.readsResponses =
+      /%RESP(?:ONSE_HEADER)?\(|response(?:\W|\\[nrt])+headers/.test(readers);
   }
 
   #open(to: LogDestination, render: RenderLine): Write {
@@ -135,6 +140,7 @@ export class AccessOutputs implements CallListener {
   ended(call: LoggedCall, written: string | undefined): void {
     let line = written;
     const rules = this.#rules.get(ownWorkloadOf(call))?.[directionOf(call)] ?? NO_RULES;
+    this.#evaluator?.beginCall();
     for (const { filter, write } of rules) {
       if (filter !== undefined && !filter(call)) continue;
       line ??= callLine(call);
@@ -160,6 +166,6 @@ export class AccessOutputs implements CallListener {
 }
 
 function checked<T>(compiled: Result<T, string>): T {
-  if (!compiled.ok) throw new Error(`a format or filter was not checked: it ${compiled.error}`);
+  if (!compiled.ok) throw new Error(`a format was not checked: it ${compiled.error}`);
   return compiled.value;
 }

@@ -119,13 +119,13 @@ export class Taps {
 
 /** The conditions that read the call's record come last, because building it is expensive. */
 export function isTapped(call: LoggedCall, { direction, workloads, filter }: Tap): boolean {
-  const { service, statuses, isFailed, minDurationMs = 0, identity, method, pathPrefix } = filter;
+  const { service, statuses, isFailed, minDurationMs, identity, method, pathPrefix } = filter;
   const { status = 0 } = call;
   return (
     directionOf(call) === direction &&
     (workloads.length === 0 || workloads.includes(ownWorkloadOf(call))) &&
     (!isFailed || call.isFailed) &&
-    call.durationMs >= minDurationMs &&
+    (!minDurationMs || call.durationMs >= minDurationMs) &&
     (statuses?.some((one) => one === `${status}` || one === `${Math.floor(status / 100)}xx`) ??
       true) &&
     (service === undefined ||

@@ -12,7 +12,13 @@ import {
   UNKNOWN,
 } from "../../api/session/edges.ts";
 import type { TableView } from "./prometheus.ts";
-import { cellsOf, isOverflow, type SeriesAnnouncement, type SeriesLabels } from "./series.ts";
+import {
+  cellsOf,
+  isOverflow,
+  isTagged,
+  type SeriesAnnouncement,
+  type SeriesLabels,
+} from "./series.ts";
 
 export interface EdgeReport {
   readonly edges: readonly EdgeSample[];
@@ -83,7 +89,7 @@ export class EdgeSummary {
   }
 
   #track({ name, labels, index, buckets }: SeriesAnnouncement): TrackedSeries | undefined {
-    const add = adderOf(name, labels);
+    const add = isTagged(labels) ? undefined : adderOf(name, labels);
     return (
       add && {
         index,

@@ -1,11 +1,17 @@
 // Applies the `metrics` overrides of Telemetry resources at export time. The tables stay unchanged,
 // because the graph and `meshctl adopt` read them.
 import { accountOf, SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
+import { ISTIO_METRICS } from "../../api/telemetry/metric-tags.ts";
 import { taskWorkloadOf } from "../../base/task-mark.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import type { MetricsProvider } from "../../policy/telemetry.ts";
+import type { MetricsOverride, MetricsProvider } from "../../policy/telemetry.ts";
 import type { Relabel } from "./prometheus.ts";
-import type { SeriesAnnouncement, SeriesLabels } from "./series.ts";
+import {
+  PROVIDER_LABEL,
+  type SeriesAnnouncement,
+  type SeriesLabels,
+  TAGS_LABEL,
+} from "./series.ts";
 
 type Providers = readonly MetricsProvider[];
 export type MetricsTarget = NonNullable<MetricsProvider["export"]>;
@@ -27,11 +33,11 @@ export class MetricRules {
   targets: readonly MetricsTarget[] = [];
 
   update({ host, workloads }: Pick<Snapshot, "host" | "workloads">): void {
-    this.#ofHost = host.telemetry?.metrics ?? ONLY_SCRAPED;
+    this.#ofHost = distinct(host.telemetry?.metrics);
     for (const { name, namespace, labels, telemetry } of workloads) {
       const key = `${namespace}/${taskWorkloadOf(name, labels) ?? name}`;
       this.#ofWorkloads.delete(key);
-      this.#ofWorkloads.set(key, telemetry?.metrics ?? ONLY_SCRAPED);
+      this.#ofWorkloads.set(key, distinct(telemetry?.metrics));
     }
     for (const key of this.#ofWorkloads.keys()) {
       if (this.#ofWorkloads.size <= WORKLOADS_MAX) break;
@@ -55,6 +61,11 @@ export class MetricRules {
     );
   }
 
+  /** `owner` is the `NAMESPACE/NAME` of the reporting workload. */
+  providersOf(owner: string): Providers {
+    return this.#ofWorkloads.get(owner) ?? this.#ofHost;
+  }
+
   /** `collector` is a collector's name, or undefined for a Prometheus scrape. */
   relabelFor(collector: string | undefined): Relabel {
     return (series) => {
@@ -62,8 +73,9 @@ export class MetricRules {
       const side = labels["reporter"];
       if (side === undefined) return this.getsAgentMetrics(collector) ? labels : undefined;
       const owner = `${labels[`${side}_workload_namespace`]}/${labels[`${side}_workload`]}`;
-      const providers = this.#ofWorkloads.get(owner) ?? this.#ofHost;
-      const provider = providers.find((one) => one.export?.collector.name === collector);
+      const provider = this.providersOf(owner).find(
+        (one) => one.export?.collector.name === collector,
+      );
       return provider && overridden({ ...series, labels: withNamedCaller(labels) }, provider);
     };
   }
@@ -79,6 +91,10 @@ export class MetricRules {
   }
 }
 
+/** Several providers may stand for the metrics port. The first applies. */
+const distinct = (all = ONLY_SCRAPED): Providers =>
+  all.filter((one) => one.export !== undefined || one === all.find((other) => !other.export));
+
 /**
  * Agents identify remote workloads only by their endpoints. A client without an endpoint is named
  * after its verified service account.
@@ -90,16 +106,49 @@ function withNamedCaller(labels: SeriesLabels): SeriesLabels {
   return { ...labels, source_workload: name, source_canonical_service: name };
 }
 
+type Tags = ReadonlyMap<string, MetricsOverride["tags"][number][1]>;
+
+const NO_TAGS: Tags = new Map();
+const TAKES_EXPRESSIONS = new Set<string>(Object.values(ISTIO_METRICS));
+
+/** The tags that the overrides set for a metric. Undefined if they disable it. */
+function tagsOf({ overrides }: MetricsProvider, name: string, side = ""): Tags | undefined {
+  const matching = overrides.filter(
+    ({ metric = name, reporter = side }) => metric === name && reporter === side,
+  );
+  if (matching.length === 0) return NO_TAGS;
+  if (matching.findLast(({ isDisabled }) => isDisabled !== undefined)?.isDisabled) return undefined;
+  const tags = [...new Map(matching.flatMap((one) => one.tags))];
+  return new Map(
+    tags.filter(([, value]) => typeof value === "string" || TAKES_EXPRESSIONS.has(name)),
+  );
+}
+
+const expressionsIn = (tags: Tags = NO_TAGS): (readonly [name: string, expression: string])[] =>
+  [...tags].flatMap(([name, value]) =>
+    typeof value === "string" ? [] : [[name, value.expression]],
+  );
+
+/** The tags of a metric that a data thread must evaluate. */
+export const expressionTagsOf = (provider: MetricsProvider, name: string, side: string) =>
+  expressionsIn(tagsOf(provider, name, side));
+
+/** A metric with expression tags is exported from its tagged series, and any other from its standard ones. */
 function overridden(
   { name, labels }: SeriesAnnouncement,
-  { overrides }: MetricsProvider,
+  provider: MetricsProvider,
 ): SeriesLabels | undefined {
-  const matching = overrides.filter(
-    ({ metric = name, reporter = labels["reporter"] }) =>
-      metric === name && reporter === labels["reporter"],
-  );
-  if (matching.length === 0) return labels;
-  if (matching.findLast(({ isDisabled }) => isDisabled !== undefined)?.isDisabled) return undefined;
-  const all = new Map([...Object.entries(labels), ...matching.flatMap(({ tags }) => tags)]);
-  return Object.fromEntries([...all].filter(([, value]) => value !== ""));
+  const tags = tagsOf(provider, name, labels["reporter"]);
+  if (tags === undefined) return undefined;
+  const names = expressionsIn(tags).map(([tag]) => tag);
+  const source = names.length === 0 ? undefined : (provider.export?.collector.name ?? "");
+  if (labels[PROVIDER_LABEL] !== source) return undefined;
+  if (tags.size === 0) return labels;
+  const { [PROVIDER_LABEL]: _, [TAGS_LABEL]: json, ...standard } = labels;
+  const values: [string, string][] = json
+    ? JSON.parse(json)
+    : names.map((tag) => [tag, "overflow"]);
+  if (`${values.map(([tag]) => tag)}` !== `${names}`) return undefined; // from an earlier configuration
+  const all = new Map([...Object.entries(standard), ...tags, ...values]);
+  return Object.fromEntries([...all].filter(([, value]) => value !== "")) as SeriesLabels;
 }

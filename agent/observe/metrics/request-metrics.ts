@@ -3,7 +3,34 @@
 // request ends (source and destination). Each outcome has a set of series, and a repeated outcome
 // is found without building a string.
 import { HISTOGRAM_BOUNDS as BUCKETS } from "../../api/session/edges.ts";
-import type { Counter, Histogram, SeriesLabels, SeriesTable } from "./series.ts";
+import type { LoggedCall } from "../../base/format/logged-call.ts";
+import type { SeriesLabels } from "./series.ts";
+
+interface Counter {
+  add(amount?: number): void;
+}
+interface Histogram {
+  observe(value: number): void;
+}
+/** The part of a SeriesTable that a family uses. */
+export interface FamilyTable {
+  counter(name: string, labels: SeriesLabels): Counter;
+  histogram(name: string, labels: SeriesLabels, buckets: readonly number[]): Histogram;
+}
+
+export type ConnectionCounters = Pick<
+  ConnectionFamily,
+  "traffic" | "opened" | "denied" | "addBytes" | "closed"
+>;
+
+/** Counts calls again, under the tags whose values are expressions. See expression-tags.ts. */
+export interface CallTags {
+  request(traffic: Traffic, call: LoggedCall, requestBytes: number, responseBytes: number): void;
+  /** `call` is a gRPC call in progress. */
+  messages(traffic: Traffic, call: LoggedCall, requests: number, responses: number): void;
+  /** Evaluates the tags once. The result also counts in `standard`. */
+  connection(standard: ConnectionFamily, describe: () => LoggedCall): ConnectionCounters;
+}
 
 /** The source or destination of a request. Missing values are "unknown", as in Istio. */
 export interface Party {
@@ -68,7 +95,7 @@ class RequestSeries {
   readonly #responseBytes: Histogram;
 
   constructor(
-    table: SeriesTable,
+    table: FamilyTable,
     base: SeriesLabels,
     status: number,
     flags: string,
@@ -110,7 +137,7 @@ const OUTCOMES_MAX = 64;
 
 export class RequestFamily {
   readonly traffic: Traffic;
-  readonly #table: SeriesTable;
+  readonly #table: FamilyTable;
   readonly #labels: SeriesLabels;
   readonly #known: RequestSeries[] = [];
   #last: RequestSeries | undefined;
@@ -118,7 +145,7 @@ export class RequestFamily {
   #requestMessages: Counter | undefined;
   #responseMessages: Counter | undefined;
 
-  constructor(table: SeriesTable, traffic: Traffic) {
+  constructor(table: FamilyTable, traffic: Traffic) {
     this.traffic = traffic;
     this.#table = table;
     this.#labels = trafficLabels(traffic);
@@ -177,14 +204,14 @@ export class RequestFamily {
 
 export class ConnectionFamily {
   readonly traffic: Traffic;
-  readonly #table: SeriesTable;
+  readonly #table: FamilyTable;
   readonly #labels: SeriesLabels;
   readonly #opened: Counter;
   readonly #sent: Counter;
   readonly #received: Counter;
   readonly #closed = new Map<string, Counter>();
 
-  constructor(table: SeriesTable, traffic: Traffic) {
+  constructor(table: FamilyTable, traffic: Traffic) {
     this.traffic = traffic;
     this.#table = table;
     this.#labels = { ...trafficLabels(traffic), request_protocol: "tcp" };

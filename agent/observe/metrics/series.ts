@@ -56,6 +56,8 @@ export class SeriesTable {
   /** Indexes of freed series, keyed by size in cells. */
   readonly #freed = new Map<number, number[]>();
   readonly #announce: (series: SeriesAnnouncement) => void;
+  /** The number of series with TAGS_LABEL, by namespace. The key "" has their sum. */
+  readonly #tagged = new Map<string, number>();
   #used = 0;
 
   constructor(config: SeriesTableConfig, announce: (series: SeriesAnnouncement) => void) {
@@ -110,6 +112,7 @@ export class SeriesTable {
       allocation.index = FREED;
       this.#byIndex.delete(index);
       this.#byKey.delete(allocation.key);
+      this.#countTagged(allocation.series.labels, -1);
       const freed = this.#freed.get(size) ?? [];
       this.#freed.set(size, freed);
       freed.push(index);
@@ -126,8 +129,12 @@ export class SeriesTable {
     const key = `${name} ${JSON.stringify(labels)}`;
     const known = this.#byKey.get(key);
     if (known !== undefined) return known;
+    if (labels[TAGS_LABEL] !== undefined && !this.#hasRoomForTags(labels)) {
+      const { [TAGS_LABEL]: _, ...withoutTags } = labels;
+      return this.#register(name, type, withoutTags, buckets);
+    }
     const isLastResort = isOverflow(labels) && labels["reporter"] === undefined;
-    const limit = isLastResort ? this.#cells.length : this.#limitFor(labels);
+    const limit = this.#limitFor(labels, isLastResort);
     const found = this.#allocate(cellsOf({ buckets }), limit);
     if (found === undefined && !isLastResort)
       return this.#register(name, type, overflowOf(labels), buckets);
@@ -136,8 +143,20 @@ export class SeriesTable {
     if (found === undefined) return allocation;
     this.#byKey.set(key, allocation);
     this.#byIndex.set(index, allocation);
+    this.#countTagged(labels, 1);
     this.#announce(allocation.series);
     return allocation;
+  }
+
+  #hasRoomForTags(labels: SeriesLabels): boolean {
+    const [all = 0, own = 0] = [this.#tagged.get(""), this.#tagged.get(namespaceOf(labels))];
+    return all < TAGGED_SERIES_MAX && own < NAMESPACE_TAGGED_SERIES_MAX;
+  }
+
+  #countTagged(labels: SeriesLabels, change: number): void {
+    if (labels[TAGS_LABEL] === undefined) return;
+    for (const key of ["", namespaceOf(labels)])
+      this.#tagged.set(key, (this.#tagged.get(key) ?? 0) + change);
   }
 
   /** Returns undefined if there is no space within the first `limit` cells. */
@@ -150,7 +169,9 @@ export class SeriesTable {
     return this.#used - size;
   }
 
-  #limitFor(labels: SeriesLabels): number {
+  #limitFor(labels: SeriesLabels, isLastResort: boolean): number {
+    // The standard series has the same counts, and an export could not tell the two apart.
+    if (isLastResort) return isTagged(labels) ? 0 : this.#cells.length;
     const limit = this.#cells.length - OVERFLOW_CELLS;
     return isDetailed(labels) ? limit * DETAILED_SHARE : limit;
   }
@@ -164,6 +185,21 @@ const OVERFLOW_CELLS = 512;
  */
 const DETAILED_SHARE = 7 / 8;
 
+/**
+ * Marks a tagged series, which repeats the counts of a standard series for the expression tags of
+ * one provider. The value is the collector's name, or empty for the metrics port.
+ */
+export const PROVIDER_LABEL = "__provider";
+/** The tags of a tagged series, as JSON pairs of name and value. Absent beyond the limits below. */
+export const TAGS_LABEL = "__tags";
+/** Clients choose the values, so a namespace must not fill the table with them. */
+export const NAMESPACE_TAGGED_SERIES_MAX = 2_048;
+const TAGGED_SERIES_MAX = 6_144;
+
+export const isTagged = (labels: SeriesLabels): boolean => labels[PROVIDER_LABEL] !== undefined;
+const namespaceOf = (labels: SeriesLabels): string =>
+  labels[`${labels["reporter"]}_workload_namespace`] ?? "unknown";
+
 export const isOverflow = (labels: SeriesLabels): boolean => labels["overflow"] !== undefined;
 const isDetailed = (labels: SeriesLabels): boolean =>
   labels["reporter"] !== undefined && !isOverflow(labels);
@@ -173,10 +209,11 @@ const isDetailed = (labels: SeriesLabels): boolean =>
  * series loses all labels.
  */
 function overflowOf(labels: SeriesLabels): SeriesLabels {
-  if (!isDetailed(labels)) return { overflow: "true" };
   const own = `${labels["reporter"]}_workload`;
   const kept = Object.entries(labels).filter(
-    ([name]) => name.startsWith(own) || KEPT_IN_OVERFLOW.test(name),
+    ([name]) =>
+      name === PROVIDER_LABEL ||
+      (isDetailed(labels) && (name.startsWith(own) || KEPT_IN_OVERFLOW.test(name))),
   );
   return { ...Object.fromEntries(kept), overflow: "true" };
 }

@@ -29,6 +29,7 @@ import {
   type PeerCertificate,
   type RawSocket,
   TlsStream,
+  tlsParametersOf,
 } from "./tls-stream.ts";
 import type { ConnectOptions, RawListener, TlsRuntime } from "./types.ts";
 
@@ -275,7 +276,14 @@ export class MeshTls {
     const identity = onlyUri(certificate.subjectAltName);
     if (identity === undefined) return "not_spiffe";
     const as = serverName === "" ? fallback : acceptor.identityFor(serverName);
-    return { identity, serverName, alpn, as, at: socket.data.localAddress };
+    return {
+      identity,
+      serverName,
+      alpn,
+      as,
+      at: socket.data.localAddress,
+      tls: tlsParametersOf(socket),
+    };
   }
 
   /** Also sets the stream's `peerExpiry`. */

@@ -17,7 +17,7 @@ import { describeCertificate } from "./client-certificate.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
 import { acceptTls } from "./tls-runtime.ts";
-import { HANDLERS, type RawSocket, TlsStream } from "./tls-stream.ts";
+import { HANDLERS, type RawSocket, TlsStream, tlsParametersOf } from "./tls-stream.ts";
 import { type Trust, TrustWatcher } from "./trust/trust-watcher.ts";
 
 /** The same limits as in MeshTls. */
@@ -152,6 +152,7 @@ export class GatewayTls {
       // We send nothing at this point, so the kernel would delay its ACK by 40 ms. A client using
       // Nagle's algorithm waits for that ACK before sending its request.
       setOption(this.#loop, socket.fd, SOL_TCP, TCP_QUICKACK, 1);
+      stream.tlsParameters = tlsParametersOf(socket);
       stream.handshakeDone();
       stream.setOpen();
       waiting.client.onEstablished(stream, certificate && describeCertificate(certificate));

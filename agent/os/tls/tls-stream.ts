@@ -14,7 +14,7 @@ import type {
 } from "../../base/net/net.ts";
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
-import type { TlsFacts } from "../../base/net/tls-settings.ts";
+import type { TlsFacts, TlsParameters } from "../../base/net/tls-settings.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
 import { unackedBytes } from "../loop/shared-socket.ts";
 import { localEnd, localEndText, setLiveness } from "../loop/socket.ts";
@@ -56,6 +56,17 @@ export function peerChainOf(socket: RawSocket): ChainCertificate[] {
   return chain;
 }
 
+/** There are few combinations, so all connections share their objects. */
+const PARAMETERS = new Map<string, TlsParameters>();
+
+/** The socket must have completed its handshake, and be open. */
+export function tlsParametersOf(socket: RawSocket): TlsParameters {
+  const [version, cipher] = [socket.getTLSVersion(), socket.getCipher().name];
+  const key = `${version} ${cipher}`;
+  if (!PARAMETERS.has(key)) PARAMETERS.set(key, { version, cipher });
+  return PARAMETERS.get(key) as TlsParameters;
+}
+
 /** The part of the runtime's socket API that we use. */
 export interface RawSocket {
   data: TlsStream;
@@ -95,6 +106,7 @@ const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 export class TlsStream implements Stream, Watched {
   handler: StreamHandler;
   mesh: MeshPeer | undefined;
+  tlsParameters: TlsParameters | undefined;
   peerExpiry: PeerExpiry | undefined;
   peerAddress = "";
   peerPort = 0;
@@ -145,8 +157,7 @@ export class TlsStream implements Stream, Watched {
     if (socket === undefined || !this.isOpen || this.mesh !== undefined) return undefined;
     const certificate = socket.getPeerX509Certificate() as unknown as X509Certificate | undefined;
     return {
-      version: socket.getTLSVersion(),
-      cipher: socket.getCipher().name,
+      ...tlsParametersOf(socket),
       certificate: certificate && certificateFacts(certificate),
     };
   }

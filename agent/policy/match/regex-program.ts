@@ -16,7 +16,15 @@ const STEPS_MAX = 1_000_000;
  */
 export class RegexBudget {
   #steps = 0;
-  #limit = STEPS_MIN;
+  #limit: number;
+  readonly #stepsMin: number;
+  readonly #stepsMax: number;
+
+  constructor(stepsMin = STEPS_MIN, stepsMax = STEPS_MAX) {
+    this.#stepsMin = stepsMin;
+    this.#stepsMax = stepsMax;
+    this.#limit = stepsMin;
+  }
 
   /** If true, results since the last reset() are unreliable, and the caller must fail closed. */
   get isExceeded(): boolean {
@@ -25,13 +33,14 @@ export class RegexBudget {
 
   reset(): void {
     this.#steps = 0;
-    this.#limit = STEPS_MIN;
+    this.#limit = this.#stepsMin;
   }
 
   /** Raises the limit for a value of this length in bytes, unless it is already exceeded. */
   allowFor(length: number): void {
     if (this.isExceeded) return;
-    this.#limit = Math.max(this.#limit, Math.min(STEPS_MAX, STEPS_MIN + length * STEPS_PER_BYTE));
+    const allowed = Math.min(this.#stepsMax, this.#stepsMin + length * STEPS_PER_BYTE);
+    this.#limit = Math.max(this.#limit, allowed);
   }
 
   /** Returns false if the budget is exceeded. */

@@ -253,6 +253,7 @@ export const byPeerAuthentication = ({ at }: Inbound): Pick<Denial, "cause" | "b
 export const callerOf = (arrival: Arrival, { mesh, peerAddress }: Stream): Caller => ({
   identity: arrival.is === "plain" ? arrival.caller : mesh?.identity,
   address: peerAddress,
+  tls: mesh?.tls,
 });
 
 /** True for plaintext to a port that requires mTLS. */
@@ -298,4 +299,5 @@ export const inboundPeers = (
   downstreamIdentity: caller.identity,
   localAddress: `${at.port.appAddress}:${at.port.appPort}`,
   serverName: arrival.is === "mesh" ? arrival.serverName : undefined,
+  tls: caller.tls,
 });

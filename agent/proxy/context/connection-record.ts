@@ -16,6 +16,8 @@ export interface ConnectionFacts extends Peers {
   readonly decision?: string | undefined;
 }
 
+export const JUST_OPENED = { flags: "-", receivedBytes: 0, sentBytes: 0 };
+
 export const connectionRecord = (
   relay: Pick<Relay, "flags" | "receivedBytes" | "sentBytes"> & {
     readonly transportFailure?: string | undefined;

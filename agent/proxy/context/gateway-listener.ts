@@ -1,5 +1,5 @@
 // Resolves which gateway server handles a client on one of the agent's ports, in a given snapshot.
-import type { ClientCertSettings } from "../../base/net/tls-settings.ts";
+import type { ClientCertSettings, TlsParameters } from "../../base/net/tls-settings.ts";
 import { reachedPort } from "../../policy/authz/clauses.ts";
 import {
   type GatewayHttp,
@@ -28,6 +28,8 @@ export interface ClientInfo {
     readonly serverName: string | undefined;
     /** An element of x-forwarded-client-cert. Absent if the client presented no certificate. */
     readonly certificate?: string | undefined;
+    /** Absent until the gateway has completed the handshake. */
+    readonly parameters?: TlsParameters | undefined;
   };
 }
 

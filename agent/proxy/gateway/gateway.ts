@@ -56,7 +56,11 @@ function enter(
   stream: Stream,
   terminateTls: TerminateTls,
 ): void {
-  const caller: Caller = { identity: listener.clientInfo.member, address: stream.peerAddress };
+  const caller: Caller = {
+    identity: listener.clientInfo.member,
+    address: stream.peerAddress,
+    tls: stream.mesh?.tls,
+  };
   if (listener.serves.is === "tls") inspectTls(proxy, listener, caller, stream, terminateTls);
   else dispatch(proxy, listener, caller, stream);
 }
@@ -136,9 +140,8 @@ function startHandshake(
   new Handshake(proxy, transport, settings, terminateTls, {
     serverName,
     onEstablished: (stream, certificate) => {
-      const now =
-        proxy.view &&
-        gatewayListenerFor(proxy.view, { ...clientInfo, tls: { serverName, certificate } });
+      const tls = { serverName, certificate, parameters: stream.tlsParameters };
+      const now = proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls });
       if (now === undefined) proxy.refuse(stream, "not_declared", at(listenAddress));
       else dispatch(proxy, now, caller, stream);
     },

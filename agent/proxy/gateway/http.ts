@@ -249,6 +249,7 @@ const peersAt = (
     serverName: listener?.clientInfo.tls?.serverName,
     certificate:
       listener?.clientInfo.tls?.certificate ?? (caller.identity && `URI=${caller.identity}`),
+    tls: listener?.clientInfo.tls?.parameters ?? caller.tls,
   };
 };
 

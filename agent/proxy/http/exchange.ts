@@ -366,7 +366,7 @@ export class Exchange implements Due, UpstreamListener {
     }
     if (this.attempts.retryOnStatus(head.status, isReusable)) return false;
     if (this.entry !== undefined) {
-      this.entry.responseStartMs = this.#context.recentMs;
+      this.entry.responseStartMs = this.#context.nowMs();
       if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
     }
     const { newCookie } = this.attempts;

@@ -28,7 +28,7 @@ import { Http2Downstream } from "./http2-downstream.ts";
 import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
 import type { StoredView } from "./request/head-view.ts";
 import { localReply } from "./request/traffic-plan.ts";
-import { endRequest } from "./request-end.ts";
+import { countMessages, endRequest } from "./request-end.ts";
 import { QueuedRouting } from "./routing-queue.ts";
 import { openTunnel } from "./tunnel.ts";
 
@@ -298,7 +298,10 @@ export class HttpConnection
   #scan(exchange: Exchange, bytes: Uint8Array, start: number, end: number): number {
     const scanned = exchange.requestBody.scan(bytes, start, end);
     if (scanned === NEED_MORE) return end;
-    if (scanned >= 0) return scanned;
+    if (scanned >= 0) {
+      if (exchange.entry !== undefined) exchange.entry.requestEndMs = this.context.recentMs;
+      return scanned;
+    }
     // The response is complete and only waits to be flushed, so no error reply follows it.
     if (exchange.response.isComplete) this.#state = "responding";
     else if (exchange.state === "over") this.refuse(parseFailure(scanned));
@@ -402,8 +405,7 @@ export class HttpConnection
   }
 
   recordMessages(exchange: Exchange): void {
-    const family = this.#handler.familyOf(exchange);
-    if (family !== undefined) exchange.grpc.reportMessages(family);
+    countMessages(this.#handler, exchange, this.#stream, this.context);
   }
 
   becomeTunnel(

@@ -10,8 +10,10 @@ export function endRequest(
   handler: RequestHandler,
   exchange: Exchange,
   downstream: Stream,
-  { recentMs: nowMs, deps: { accessLog, clock, metrics } }: HttpContext,
+  context: HttpContext,
 ): void {
+  const { accessLog, clock, metrics } = context.deps;
+  const nowMs = context.nowMs(); // a reset ends a request without an event that reads the clock
   const named = exchange.entry ?? exchange.line;
   const isLogged = accessLog.wantsAll || (named !== undefined && isFailed(exchange));
   if (isLogged && named !== undefined) named.traceId = exchange.trace?.traceId;
@@ -34,5 +36,25 @@ export function endRequest(
   }
   if (!isLogged) return;
   const durationMs = nowMs - exchange.startMs;
-  accessLog.ended(new EndedCall(exchange, downstream, handler, family.traffic, durationMs, clock));
+  const call = new EndedCall(exchange, downstream, handler, family.traffic, durationMs, clock);
+  accessLog.tags?.request(family.traffic, call, exchange.requestBytes, exchange.responseBytes);
+  accessLog.ended(call);
+}
+
+/** Counts the gRPC messages that have passed since the last call. */
+export function countMessages(
+  handler: RequestHandler,
+  exchange: Exchange,
+  downstream: Stream,
+  { recentMs: nowMs, deps: { accessLog, clock } }: HttpContext,
+): void {
+  const family = handler.familyOf(exchange);
+  if (family === undefined) return;
+  const requests = exchange.grpc.takeRequestCount();
+  const responses = exchange.grpc.takeResponseCount();
+  family.messages(requests, responses);
+  if (accessLog.tags === undefined || requests + responses === 0) return;
+  const durationMs = nowMs - exchange.startMs;
+  const call = new EndedCall(exchange, downstream, handler, family.traffic, durationMs, clock);
+  accessLog.tags.messages(family.traffic, call, requests, responses);
 }

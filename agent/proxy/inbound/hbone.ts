@@ -41,7 +41,7 @@ export function serveHbone(proxy: ProxyContext, stream: Stream, peer: MeshPeer):
 }
 
 function serveTunnel(proxy: ProxyContext, tunnel: AcceptedTunnel, peer: MeshPeer): void {
-  const caller = { identity: peer.identity, address: tunnel.peerAddress };
+  const caller = { identity: peer.identity, address: tunnel.peerAddress, tls: peer.tls };
   const refuse = (status: number, reason: RefusalReason, destination: OriginalDestination) => {
     tunnel.refusal = status;
     proxy.refuse(tunnel, reason, { destination, identity: peer.identity });

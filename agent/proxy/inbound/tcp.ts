@@ -1,10 +1,14 @@
 // Opaque TCP connections to a local workload. They are authorized when they open, and again
 // whenever the snapshot changes.
-import { recordedCall } from "../../base/format/logged-call.ts";
+import { type LoggedCall, recordedCall } from "../../base/format/logged-call.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
 import { auditPoliciesKey } from "../../observe/logs/policy-log.ts";
-import { ConnectionFamily } from "../../observe/metrics/request-metrics.ts";
+import {
+  type ConnectionCounters,
+  ConnectionFamily,
+  type Traffic,
+} from "../../observe/metrics/request-metrics.ts";
 import {
   authorizeConnection,
   hasAuditOrDryRun,
@@ -36,7 +40,7 @@ import {
   trafficKey,
   violatesStrictMtls,
 } from "../context/arrival.ts";
-import { connectionRecord } from "../context/connection-record.ts";
+import { connectionRecord, JUST_OPENED } from "../context/connection-record.ts";
 import type { ProxyContext, RefusalReason } from "../context/proxy-context.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 
@@ -183,7 +187,7 @@ class InboundTcp implements RelayHooks {
   readonly #proxy: ProxyContext;
   readonly #inbound: Inbound;
   readonly #arrived: Arrived;
-  readonly #family: ConnectionFamily;
+  readonly #family: ConnectionCounters;
   #startMs: number;
   #refusal: Refusal | undefined;
   #audited = "";
@@ -195,10 +199,13 @@ class InboundTcp implements RelayHooks {
     this.#inbound = inbound;
     this.#arrived = arrived;
     this.#startMs = proxy.context.nowMs();
-    this.#family = inbound.view.connectionFamily(
+    const family = inbound.view.connectionFamily(
       trafficKey(inbound, arrived.caller),
       () => new ConnectionFamily(proxy.deps.metrics, inboundTraffic(inbound, arrived.caller)),
     );
+    const { tags } = proxy.deps.accessLog;
+    this.#family =
+      tags?.connection(family, () => this.#call(family.traffic, JUST_OPENED)) ?? family;
   }
 
   get onFirstByte(): OnFirstByte | undefined {
@@ -290,13 +297,19 @@ class InboundTcp implements RelayHooks {
     return now !== undefined && this.#refusal === undefined;
   }
 
-  ended({ flags, receivedBytes, sentBytes, localEnd, hasMoved }: RelayStats): void {
+  ended(stats: RelayStats): void {
+    const { flags, hasMoved } = stats;
     this.#claimed?.releaseConnection();
     if (hasMoved === true) return; // counted and logged by the process where it ends
     this.#family.closed(flags);
-    const { accessLog, clock } = this.#proxy.deps;
+    const { accessLog } = this.#proxy.deps;
+    if (accessLog.wantsEnd(flags, this.#refusal !== undefined))
+      accessLog.ended(this.#call(this.#family.traffic, stats));
+  }
+
+  #call(traffic: Traffic, { flags, receivedBytes, sentBytes, localEnd }: RelayStats): LoggedCall {
+    const { clock } = this.#proxy.deps;
     const refusal = this.#refusal;
-    if (!accessLog.wantsEnd(flags, refusal !== undefined)) return;
     const { arrival, caller, stream, sni } = this.#arrived;
     const durationMs = this.#proxy.context.nowMs() - this.#startMs;
     const { appAddress, appPort } = this.#inbound.at.port;
@@ -315,6 +328,6 @@ class InboundTcp implements RelayHooks {
       },
     );
     const isFailed = flags !== "-" || refusal !== undefined;
-    accessLog.ended(recordedCall(this.#family.traffic, isFailed, record));
+    return recordedCall(traffic, isFailed, record, caller.tls);
   }
 }

@@ -3,7 +3,7 @@
 //
 // Outlier detection counts whether the app was reached. Behind another agent, only the app's first
 // byte or its FIN proves that (ADR 99).
-import { recordedCall } from "../../base/format/logged-call.ts";
+import { type LoggedCall, recordedCall } from "../../base/format/logged-call.ts";
 import {
   type DialTarget,
   type OriginalDestination,
@@ -11,7 +11,12 @@ import {
   UNPROCESSED,
 } from "../../base/net/net.ts";
 import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
-import { ConnectionFamily, UNKNOWN_PARTY } from "../../observe/metrics/request-metrics.ts";
+import {
+  type ConnectionCounters,
+  ConnectionFamily,
+  type Traffic,
+  UNKNOWN_PARTY,
+} from "../../observe/metrics/request-metrics.ts";
 import { pickDestination, routeTcp, routeTls } from "../../policy/lookup/match-route.ts";
 import type { Destination, TcpRoute } from "../../policy/routing.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
@@ -28,7 +33,7 @@ import {
 import type { OnFirstByte } from "../connection/server-first.ts";
 import type { PreambleBytes } from "../connection/upstream-preamble.ts";
 import { goesToOriginal } from "../context/cluster-view.ts";
-import { connectionRecord } from "../context/connection-record.ts";
+import { connectionRecord, JUST_OPENED } from "../context/connection-record.ts";
 import {
   endpointParty,
   endpointPlan,
@@ -260,7 +265,7 @@ class OutboundTcp implements RelayHooks {
   #target: Target | undefined;
   /** True while the endpoint's agent is connected, and may still report an unreachable app. */
   #awaitsApp = false;
-  #family: ConnectionFamily | undefined;
+  #family: ConnectionCounters | undefined;
   #relay: Relay | undefined;
   readonly onFirstByte: OnFirstByte | undefined;
   /** Cancels the wait for DNS resolution. */
@@ -457,7 +462,13 @@ class OutboundTcp implements RelayHooks {
     if (this.#target !== undefined) this.#tcpPlan.cluster.report(this.#target, verdict);
   }
 
-  #familyOf(target: Target | undefined): ConnectionFamily {
+  #familyOf(target: Target | undefined): ConnectionCounters {
+    const family = this.#standardFamilyOf(target);
+    const { tags } = this.#proxy.deps.accessLog;
+    return tags?.connection(family, () => this.#call(family.traffic, JUST_OPENED)) ?? family;
+  }
+
+  #standardFamilyOf(target: Target | undefined): ConnectionFamily {
     if (target === undefined) return this.#newFamily(undefined);
     target.connectionFamilies ??= new CallerFamilies();
     const families = target.connectionFamilies;
@@ -489,8 +500,12 @@ class OutboundTcp implements RelayHooks {
   #record(relay: RelayStats): void {
     this.#family ??= this.#familyOf(this.#target); // never connected, so no bytes were counted
     this.#family.closed(relay.flags);
-    const { accessLog, clock } = this.#proxy.deps;
-    if (!accessLog.wantsEnd(relay.flags)) return;
+    const { accessLog } = this.#proxy.deps;
+    if (accessLog.wantsEnd(relay.flags)) accessLog.ended(this.#call(this.#family.traffic, relay));
+  }
+
+  #call(traffic: Traffic, relay: RelayStats): LoggedCall {
+    const { clock } = this.#proxy.deps;
     const { address, port } = this.#original;
     const record = connectionRecord(relay, {
       startedAt: clock.wallMs() - (clock.nowMs() - this.#startMs),
@@ -504,6 +519,7 @@ class OutboundTcp implements RelayHooks {
       localAddress: `${address}:${port}`,
       serverName: this.#original.serverName,
     });
-    accessLog.ended(recordedCall(this.#family.traffic, relay.flags !== "-", record));
+    const tls = this.#gateway?.clientInfo.tls?.parameters ?? this.#stream.mesh?.tls;
+    return recordedCall(traffic, relay.flags !== "-", record, tls);
   }
 }

@@ -48,7 +48,7 @@ kind: MeshConfig
 metadata: { name: mesh, namespace: istio-system }
 spec:
   extensionProviders:
-    - { name: file, envoyFileAccessLog: { path: ends.log, logFormat: { text: "%HOSTNAME% %PROTOCOL% %UPSTREAM_LOCAL_ADDRESS% %DOWNSTREAM_REMOTE_ADDRESS%" } } }
+    - { name: file, envoyFileAccessLog: { path: ends.log, logFormat: { text: "%HOSTNAME% %PROTOCOL% %UPSTREAM_LOCAL_ADDRESS% %DOWNSTREAM_REMOTE_ADDRESS% %DOWNSTREAM_TLS_VERSION% %DOWNSTREAM_TLS_CIPHER%" } } }
 ${providers.map((one) => `    - ${one}\n`).join("")}
 ${Object.entries({ a: "client", b: "backend" })
   .map(
@@ -72,11 +72,11 @@ kind: Telemetry
 metadata: { name: mesh, namespace: istio-system }
 spec:
   tracing: [{ providers: [{ name: ${name} }], randomSamplingPercentage: 100 }]
-  accessLogging: [{ providers: [{ name: ${name}-log }, { name: file }] }]
+  accessLogging: [{ providers: [{ name: ${name}-log }, { name: file }], filter: { expression: "!has(request.path) || !request.path.matches('^/quiet')" } }]
   metrics:
     - providers: [{ name: ${name} }, { name: prometheus }]
       reportingInterval: 1s
-      overrides: [{ tagOverrides: { via: { value: "'via-${name}'" } } }]
+      overrides: [{ tagOverrides: { via: { value: "'via-${name}'" }, asked: { value: request.host } } }]
 `);
 
 /**
@@ -145,6 +145,18 @@ test("all three signals of both agents reach a collector behind TLS, by gRPC and
   expect(await mesh.metric("b", "istio_requests_total", 'via="via-http"')).toBeGreaterThan(1);
 });
 
+test("expressions filter the logs and give values to tags", async () => {
+  await mesh.curl("http://web/quiet");
+  await mesh.curl("http://web/loud");
+  await eventually(
+    "the exports arrive",
+    () => read("logs").includes("logged /loud") && read("metrics").includes('"asked"'),
+  );
+  expect(read("logs")).not.toContain("/quiet");
+  for (const host of ["a", "b"] as const)
+    expect(await mesh.metric(host, "istio_requests_total", 'asked="web"')).toBeGreaterThan(1);
+});
+
 test("`meshctl logs -f` follows the service on two hosts", async () => {
   const args = "logs twin -f --tail 0 --count 16 --for 90s -o json";
   let isOver = false;
@@ -178,6 +190,9 @@ test("the upstream local address in the source agent's log is the remote address
       column(`a ${protocol}`, 2).some((end) => column(`b ${protocol}`, 3).includes(end)),
     );
     expect(column(`b ${protocol}`, 2).at(-1)).toMatch(/^[\d.]+:[1-9]\d*$/);
+    const tlsAt = (host: string) => [4, 5].map((at) => column(`${host} ${protocol}`, at).at(-1));
+    expect(tlsAt("a")).toEqual(["-", "-"]);
+    expect(tlsAt("b")).toEqual(["TLSv1.3", expect.stringMatching(/^TLS_\w+_SHA\d+$/)]);
   }
 });
 

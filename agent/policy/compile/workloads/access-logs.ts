@@ -5,7 +5,6 @@ import {
   ISTIO_TEXT_FORMAT,
   type LogFormat,
 } from "../../../api/telemetry/access-format.ts";
-import { compileCallFilter } from "../../../api/telemetry/call-filter.ts";
 import {
   facilityNumber,
   isSyslogAddress,
@@ -93,10 +92,8 @@ function rulesOf(
 }
 
 /** Data threads rely on this check, whichever version of the server accepted the resource. */
-const isRunnable = ({ format, filter }: AccessRule): boolean =>
-  compileFormat(format, "").ok &&
-  compileFormat({ labels: format.labels }, "").ok &&
-  (filter === undefined || compileCallFilter(filter).ok);
+const isRunnable = ({ format }: AccessRule): boolean =>
+  compileFormat(format, "").ok && compileFormat({ labels: format.labels }, "").ok;
 
 function outputOf(
   name: string,

@@ -1,8 +1,8 @@
 // Compiles `metrics` of a workload's Telemetry resources. As in Istio, the last list of providers
 // replaces the earlier ones. An entry without providers applies to those of the previous entry.
 import { parseDuration } from "../../../api/schema/duration.ts";
+import { ISTIO_METRICS, literalOf } from "../../../api/telemetry/metric-tags.ts";
 import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
-import { ISTIO_METRICS, literalOf } from "../../../api/telemetry/telemetry-metrics.ts";
 import type { MetricsOverride, MetricsProvider, Telemetry } from "../../telemetry.ts";
 import type { Rule } from "../inputs/rule.ts";
 import type { TelemetryProviders } from "./telemetry-providers.ts";
@@ -76,9 +76,9 @@ function overrideOf({
       ? {}
       : { reporter: mode === "CLIENT" ? "source" : "destination" }),
     ...(disabled === undefined ? {} : { isDisabled: disabled }),
-    tags: Object.entries(tagOverrides).map(([name, { value = "" }]) => [
+    tags: Object.entries(tagOverrides).map(([name, { value }]) => [
       name,
-      literalOf(value) ?? "",
+      value === undefined ? "" : (literalOf(value) ?? { expression: value }),
     ]),
   };
 }

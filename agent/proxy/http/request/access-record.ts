@@ -5,6 +5,7 @@ import { readLatin1, readText } from "../../../base/bytes.ts";
 import type { Clock } from "../../../base/clock.ts";
 import type { AccessRecord, LoggedCall } from "../../../base/format/logged-call.ts";
 import type { Stream } from "../../../base/net/net.ts";
+import type { TlsParameters } from "../../../base/net/tls-settings.ts";
 import { REQUEST_ID_CHARS } from "../../../observe/logs/request-id.ts";
 import { paramName } from "../../../policy/jwt/token-locations.ts";
 import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
@@ -20,6 +21,8 @@ export class RequestEntry {
   traceId: string | undefined;
   /** When the upstream's response head arrived. */
   responseStartMs: number | undefined;
+  /** When the last byte of the request arrived. 0 if it has no body. */
+  requestEndMs: number | undefined;
   readonly request: HeadCopy;
   response: HeadCopy | undefined;
   /** Offsets in `request`, which begins with the method. */
@@ -45,6 +48,7 @@ export class RequestEntry {
     this.#hostEnd = head.hostEnd - start;
     this.#hasMadeId = false;
     this.responseStartMs = undefined;
+    this.requestEndMs = head.bodyKind === "none" ? 0 : undefined;
     this.request.copyFrom(head);
     this.response?.clear();
   }
@@ -137,6 +141,7 @@ export interface Peers {
   readonly serverName: string | undefined;
   /** The certificate of a gateway's client, as an element of x-forwarded-client-cert. */
   readonly certificate?: string | undefined;
+  readonly tls?: TlsParameters | undefined;
 }
 
 /** The access log's view of a finished request. */
@@ -180,11 +185,14 @@ export class EndedCall implements LoggedCall {
   get attempts(): number {
     return this.#request.attempts.attempts;
   }
+  get requestMs(): number | undefined {
+    return this.#sinceStart(this.#request.entry?.requestEndMs);
+  }
   get responseMs(): number | undefined {
-    const { entry, startMs } = this.#request;
-    return entry?.responseStartMs === undefined
-      ? undefined
-      : Math.max(0, entry.responseStartMs - startMs);
+    return this.#sinceStart(this.#request.entry?.responseStartMs);
+  }
+  get tls(): TlsParameters | undefined {
+    return this.#handler.peersOf(this.#downstream).tls;
   }
   get record(): AccessRecord {
     this.#record ??= requestRecord(
@@ -197,6 +205,10 @@ export class EndedCall implements LoggedCall {
       },
     );
     return this.#record;
+  }
+
+  #sinceStart(atMs: number | undefined): number | undefined {
+    return atMs === undefined ? undefined : Math.max(0, atMs - this.#request.startMs);
   }
 
   header(of: "request" | "response", name: string): string | undefined {

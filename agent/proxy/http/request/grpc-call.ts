@@ -1,6 +1,5 @@
 // The gRPC state of the current request: deadline, status and message counts. Also converts local
 // replies to a form that gRPC clients understand. Part of an Exchange, and reused with it.
-import type { RequestFamily } from "../../../observe/metrics/request-metrics.ts";
 import {
   grpcMessage,
   grpcStatusOfHttp,
@@ -68,9 +67,13 @@ export class GrpcCall {
     if (this.isGrpc) this.status = statusInHead(head) ?? "";
   }
 
-  /** Adds the messages forwarded since the last call to the metrics. */
-  reportMessages(family: RequestFamily): void {
-    family.messages(this.#requests.takeNew(), this.#responses.takeNew());
+  /** The request messages forwarded since the last call. */
+  takeRequestCount(): number {
+    return this.#requests.takeNew();
+  }
+
+  takeResponseCount(): number {
+    return this.#responses.takeNew();
   }
 
   /** Reads the status from the trailers of a finished response. */

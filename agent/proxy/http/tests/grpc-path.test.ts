@@ -10,6 +10,8 @@ import {
   service,
   VIP,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
+import { tagWith } from "../../../../test/support/telemetry/expression-tags.ts";
+import { TAGS_LABEL } from "../../../observe/metrics/series.ts";
 import { CODE } from "../../../protocol/http2/frames/frame.ts";
 
 const TO = { address: VIP, port: 80 };
@@ -180,6 +182,16 @@ describe("gRPC messages", () => {
         side.count("istio_response_messages_total", labels),
       ];
     });
+
+  test("are counted under expression tags too", () => {
+    const call = grpcMesh();
+    tagWith(call.mesh.server, "request.url_path");
+    call.client.headers(1, CALL, false);
+    call.client.data(1, "\0\0\0\0\x02hi", false);
+    settle(call.mesh, 20);
+    const labels = { [TAGS_LABEL]: '[["tag","/pkg.Service/Method"]]' };
+    expect(call.mesh.server.count("istio_request_messages_total", labels)).toBe(1);
+  });
 
   test("are counted during the call, on both sides, at any split into frames", () => {
     const call = begun();
