@@ -3,7 +3,7 @@ import "reflect-metadata";
 import { expect, test } from "bun:test";
 import { generateKeyPairSync } from "node:crypto";
 import * as x509 from "@peculiar/x509";
-import { testCa, testLeaf } from "../../test/support/security/test-pki.ts";
+import { testCa, testIntermediate, testLeaf } from "../../test/support/security/test-pki.ts";
 import { checkCredential } from "./check-credential.ts";
 
 const NOW = Date.now();
@@ -45,15 +45,32 @@ test("a certificate or key that clients would not accept is rejected with advice
   expect(flawOf({ certificate: full, key: other.keyPem })).toContain(
     "does not match the certificate",
   );
-  expect(flawOf({ certificate: `${root.pem}${certificate}`, key })).toContain("must come first");
   expect(flawOf({ certificate: `${certificate}\n${other.certificates.join("")}`, key })).toContain(
-    "certificate 1 of the chain was not signed",
+    "no other certificate of the chain has signed this one",
   );
   expect(flawOf({ certificate: full, key }, NOW + 91 * DAY)).toMatch(/expired on \d{4}-\d\d-\d\d/);
   expect(flawOf({ certificate: "binary", key })).toContain("not PEM");
   expect(flawOf({ certificate: full, key: certificate })).toContain("the key is not PEM");
   expect(flawOf({ certificate: full, key: locked })).toContain("passphrase");
   expect(flawOf({ authorities: "x" })).toContain("the client CA certificates");
+});
+
+test("a chain is stored in order, whatever the order and repetition in its file", async () => {
+  const middle = await testIntermediate(root, 90 * DAY);
+  const { certificates, keyPem } = await testLeaf(middle, ["shop.example.com"], 90 * DAY);
+  const pems = { l: certificates[0], m: middle.pem, r: root.pem, x: (await testCa("Other")).pem };
+  const stored = (order: string) => {
+    const text = [...order].map((name) => pems[name as "l"]).join("\n");
+    const checked = checkCredential({ certificate: text, key: keyPem }, NOW);
+    if (!checked.ok) throw new Error(checked.error);
+    const { pair = "", warnings } = checked.value;
+    const at = (name: string) => pair.indexOf(pems[name as "l"]?.trim() ?? "");
+    const names = [...new Set(order)].sort((a, b) => at(a) - at(b)).join("");
+    return [names, pair.split("BEGIN CERTIFICATE").length - 1, ...warnings];
+  };
+  for (const order of ["lmr", "rml", "lrm", "mlr", "llmr", "lmrlmr"])
+    expect([order, ...stored(order)]).toEqual([order, "lmr", 3]);
+  expect(stored("xml")).toEqual(["lmx", 3, expect.stringContaining("Other has not signed")]);
 });
 
 test("an empty file is rejected, because it would erase the stored secret", () => {

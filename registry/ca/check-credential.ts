@@ -7,6 +7,7 @@ import {
   type CredentialRequest,
   EXPIRES_SOON_MS,
 } from "../../agent/api/session/credentials.ts";
+import { inChainOrder } from "../../agent/base/net/chain-order.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 
 export interface CheckedCredential {
@@ -72,12 +73,12 @@ function checkPair(
   if (!chain.ok) return err(`the certificate: ${chain.error}`);
   const key = readKey(keyPem);
   if (!key.ok) return key;
-  const [leaf, ...intermediates] = chain.value;
+  const ordered = inChainOrder(chain.value);
+  const [leaf, ...intermediates] = ordered;
   const flaw = leaf && flawOf(leaf, intermediates, key.value, nowMs);
   if (leaf === undefined || flaw !== undefined) return err(flaw ?? "there is no certificate");
   const view = viewOf(leaf);
-  const pair =
-    key.value.export({ type: "pkcs8", format: "pem" }) + chain.value.map(String).join("");
+  const pair = key.value.export({ type: "pkcs8", format: "pem" }) + ordered.map(String).join("");
   try {
     createSecureContext({ key: pair, cert: pair }); // the same call that gateways make
   } catch {
@@ -97,9 +98,7 @@ function flawOf(
   nowMs: number,
 ): string | undefined {
   if (!leaf.checkPrivateKey(key))
-    return intermediates.some((one) => one.checkPrivateKey(key))
-      ? "the chain is out of order: the key's certificate must come first, then its issuers"
-      : "the key does not match the certificate: give the key that the certificate was requested with";
+    return "the key does not match the certificate: give the key that the certificate was requested with";
   const { modulusLength: bits = RSA_BITS_MIN } = key.asymmetricKeyDetails ?? {};
   if (bits < RSA_BITS_MIN)
     return `the key has ${bits} bits, and clients require ${RSA_BITS_MIN}: get a certificate with a longer key`;
@@ -107,11 +106,11 @@ function flawOf(
     return "the certificate is not for servers: get one whose extended key usage has serverAuth";
   const until = Date.parse(leaf.validTo);
   if (until <= nowMs) return `the certificate expired on ${dateOf(until)}: give a renewed one`;
-  const chain = [leaf, ...intermediates];
-  const gap = intermediates.findIndex((one, i) => !chain[i]?.verify(one.publicKey));
-  return gap < 0
+  const isSigned =
+    intermediates.length === 0 || intermediates.some((one) => leaf.verify(one.publicKey));
+  return isSigned
     ? undefined
-    : `certificate ${gap + 1} of the chain was not signed by the one after it: give the chain as the CA issued it (fullchain.pem)`;
+    : "no other certificate of the chain has signed this one: give the chain as the CA issued it (fullchain.pem)";
 }
 
 function warningsOf(
@@ -135,6 +134,12 @@ function warningsOf(
     ...(leaf.publicKey.asymmetricKeyType === "ed25519"
       ? [`browsers reject Ed25519 keys: ${KINDS}`]
       : []),
+    ...intermediates
+      .filter((one, i) => !(intermediates[i - 1] ?? leaf).verify(one.publicKey))
+      .map(
+        (one) =>
+          `${nameIn(one.subject)} has not signed the certificate before it: check that the chain needs it`,
+      ),
     ...(intermediates.length > 0 || isSelfSigned(leaf)
       ? []
       : [

@@ -51,7 +51,7 @@ function underDeno(runtime: string): void {
   });
 
   test("traces, metrics and logs reach a collector behind TLS, a file and `meshctl logs`", () => {
-    expect(suite("observability/telemetry")).toBe(4);
+    expect(suite("observability/telemetry")).toBe(5);
   });
 
   test("an agent shuts down cleanly and reports a port that it cannot bind", () => {

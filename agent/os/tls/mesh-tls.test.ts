@@ -172,6 +172,7 @@ test("both ends learn each other's SPIFFE ID, the server name and the protocol, 
     alpn: MESH_ALPN_STREAMS,
     as: B,
     at: "127.0.0.1",
+    tls: { version: "TLSv1.3", cipher: expect.stringMatching(/^TLS_/) },
   });
   server.stop();
 });
@@ -314,6 +315,7 @@ test("an HBONE client without SNI is served by the host's only identity", async 
     alpn: "h2",
     as: B,
     at: "127.0.0.1",
+    tls: { version: "TLSv1.3", cipher: expect.stringMatching(/^TLS_/) },
   });
   server.stop();
 });

@@ -46,6 +46,16 @@ const write = (file: string, text: string) => (): void => {
   utimesSync(join(directory, "shop", file), ++writtenSeconds, writtenSeconds);
 };
 
+test("a file with its chain in reverse order is usable", async () => {
+  const { certificates, keyPem } = await leaf();
+  const [, context, gone] = contextsAfter(
+    write("tls.crt", [ca.pem, ...certificates, ...certificates].join("\n")),
+    write("tls.key", keyPem),
+    () => rmSync(join(directory, "shop"), { recursive: true }),
+  );
+  expect([context === undefined, gone]).toEqual([false, undefined]);
+});
+
 test("the previous pair is served while the certificate is replaced but its key is not yet", async () => {
   const [before, after] = [await leaf(), await leaf()];
   const [none, first, half, second, gone] = contextsAfter(

@@ -7,7 +7,7 @@ import type { Log } from "../../base/log.ts";
 import type { TlsOrigination } from "../../base/net/net.ts";
 import { type Credential, caCredentialOf, type TlsSettings } from "../../base/net/tls-settings.ts";
 import type { Loop } from "../loop/loop.ts";
-import { CertificateChoice } from "./certificate-choice.ts";
+import { CertificateChoice, orderedChain } from "./certificate-choice.ts";
 import { readCredentialFile, versionOf } from "./credential-files.ts";
 import { contextFlaw } from "./tls-runtime.ts";
 import type { Trust } from "./trust/trust-watcher.ts";
@@ -179,13 +179,14 @@ export class TlsFiles {
       texts.set(file, text);
       return text;
     };
-    const read = (names: FileNames) =>
-      typeof names === "string" ? textOf(names) : names?.map(textOf);
+    const chainOf = (file: string): string => orderedChain(textOf(file));
+    const read = (names: FileNames, of = textOf) =>
+      typeof names === "string" ? of(names) : names?.map(of);
     try {
       const { cert, key, ca, crl, options } = parts;
       // The runtime reads only the first CRL of a text, and a chain needs one for each CA.
       const crls = crl === undefined ? undefined : pemBlocksOf(textOf(crl));
-      const settings = { ...options, crl: crls, cert: read(cert), key: read(key) };
+      const settings = { ...options, crl: crls, cert: read(cert, chainOf), key: read(key) };
       const flaw = contextFlaw(settings);
       if (flaw !== undefined) throw new Error(flaw);
       const context = tls.createSecureContext({ ca: read(ca), ...settings });

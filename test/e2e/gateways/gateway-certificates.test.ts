@@ -36,6 +36,12 @@ spec:
   gateways: [public]
   http: [{ route: [{ destination: { host: web, port: { number: 80 } } }] }]
 `;
+const LOG = `
+apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec: { accessLogFile: /dev/stdout, accessLogFormat: "tls %DOWNSTREAM_TLS_VERSION% %DOWNSTREAM_TLS_CIPHER% %PATH%" }
+`;
 let mesh: Mesh;
 let authority: TestCa;
 
@@ -51,7 +57,7 @@ afterAll(() => mesh?.down());
 async function renew(): Promise<string> {
   const { certificates, keyPem } = await testLeaf(authority, [HOST]);
   const [cert, key] = ["cert", "key"].map((name) => `${mesh.hosts.directory}/${name}.pem`);
-  writeFileSync(`${cert}`, certificates.join("\n"));
+  writeFileSync(`${cert}`, [authority.pem, ...certificates, ...certificates].join("\n")); // out of order
   writeFileSync(`${key}`, keyPem);
   await mesh.meshctl("secret", "create", "shop", "--cert", `${cert}`, "--key", `${key}`);
   return new X509Certificate(certificates[0] ?? "").fingerprint256;
@@ -117,12 +123,23 @@ describe.skipIf(!can)("gateway certificate rotation", () => {
     await expectNothingLost(first, renew, 3);
   });
 
+  test("the access log has the TLS version and cipher of each client", async () => {
+    await mesh.apply(LOG);
+    const cipher = "ECDHE-ECDSA-AES256-GCM-SHA384";
+    for (const protocol of ["--http1.1", "--http2"])
+      await eventually("the request is logged", async () => {
+        const options = ["-k", protocol, "--tls-max", "1.2", "--ciphers", cipher];
+        await curlGateway(mesh, `https://${HOST}/${protocol}`, ...options);
+        return mesh.log("agent-a").includes(`tls TLSv1.2 ${cipher} /${protocol}\n`);
+      });
+  });
+
   test("replacing the certificate and key files one after the other loses no request", async () => {
     const credentialDir = `${mesh.stateOf("agent-a")}/credentials/shop`;
     mkdirSync(credentialDir, { recursive: true });
     const replace = async (): Promise<string> => {
       const { certificates, keyPem } = await testLeaf(authority, [HOST]);
-      writeFileSync(`${credentialDir}/tls.crt`, certificates.join("\n"));
+      writeFileSync(`${credentialDir}/tls.crt`, [authority.pem, ...certificates].join("\n")); // reversed
       await Bun.sleep(1_500); // connections arrive while the key is still the old one
       writeFileSync(`${credentialDir}/tls.key`, keyPem);
       return new X509Certificate(certificates[0] ?? "").fingerprint256;
