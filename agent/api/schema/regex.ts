@@ -24,12 +24,21 @@ export function regexReason(pattern: string): string | undefined {
   if (tokensOf(pattern).some((token) => escapesIn(token).some(isBeyondByte)))
     return "must not have an escape above `\\xff`, because a regex matches bytes: write the character itself";
   try {
-    new RE2Set().add(toByteString(pattern));
+    new RE2Set().add(regexSourceOf(pattern));
     return undefined;
   } catch (error) {
     return `must be an RE2 regex: ${messageOf(error)}`;
   }
 }
+
+/**
+ * The text to give to re2js: bytes, with a new name for each group. RE2 takes one name twice, but re2js
+ * does not, and a rewrite refers to groups only by number.
+ */
+export const regexSourceOf = (pattern: string): string =>
+  tokensOf(pattern)
+    .map((token, i) => (/^\(\?P?<\w+>$/.test(token) ? `(?P<g${i}>` : token))
+    .join("");
 
 /**
  * The summed size of the regexes in a spec, which need not be valid. A regex counts at least as its

@@ -2,6 +2,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { Matcher, RE2JS } from "re2js";
 import { matchingSteps } from "../match/matching-steps.ts";
+import { RegexBudget, RegexProgram } from "../match/regex-program.ts";
 import { rewritePath } from "./rewrite-path.ts";
 
 test("capture groups are substituted into the rewrite (Envoy's examples)", () => {
@@ -13,6 +14,14 @@ test("capture groups are substituted into the rewrite (Envoy's examples)", () =>
   expect(rewritePath({ match: "(?i)/xxx/", rewrite: "/yyy/" }, "/aaa/XxX/bbb")).toBe(
     "/aaa/yyy/bbb",
   );
+});
+
+test("a regex may use one group name twice, as in RE2", () => {
+  const match = String.raw`^/(?P<id>a+)/(?<id>b+)[(?P<id>]\Q(?P<id>\E$`;
+  expect(rewritePath({ match, rewrite: "/\\2/\\1" }, "/aa/bP(?P<id>")).toBe("/b/aa");
+  expect(RegexProgram.compile(match)?.matches("/aa/bP(?P<id>", new RegexBudget())).toBe(true);
+  expect(RegexProgram.compile("(?P<>a)")).toBeUndefined();
+  expect(RegexProgram.compile("(?P<a>?i)")).toBeUndefined();
 });
 
 test("`$` is literal, a doubled backslash is one, and a missing capture is empty", () => {

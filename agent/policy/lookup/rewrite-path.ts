@@ -2,8 +2,7 @@
 // `\1` is a capture group, as in Envoy's regex_rewrite with RE2.
 
 import { type Matcher, RE2JS } from "re2js";
-import { regexReason } from "../../api/schema/regex.ts";
-import { toByteString } from "../../base/bytes.ts";
+import { regexReason, regexSourceOf } from "../../api/schema/regex.ts";
 import { matchingSteps } from "../match/matching-steps.ts";
 import { RegexCache } from "../match/regex-cache.ts";
 import { RegexBudget } from "../match/regex-program.ts";
@@ -12,7 +11,7 @@ import type { Rewrite } from "../routing.ts";
 type UriRegex = NonNullable<Rewrite["uriRegex"]>;
 
 const patterns = new RegexCache((match) =>
-  regexReason(match) === undefined ? RE2JS.compile(toByteString(match)) : undefined,
+  regexReason(match) === undefined ? RE2JS.compile(regexSourceOf(match)) : undefined,
 );
 
 /** The library's search is about this many times cheaper than a step of the budget. */

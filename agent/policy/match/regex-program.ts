@@ -2,7 +2,7 @@
 // program, and this file runs it as an NFA (Thompson 1968). The library's own matchers cannot be
 // interrupted, and its DFA may take 8 MiB for each regex.
 import { RE2Set } from "re2js";
-import { regexReason } from "../../api/schema/regex.ts";
+import { regexReason, regexSourceOf } from "../../api/schema/regex.ts";
 import { toByteString } from "../../base/bytes.ts";
 import { matchingSteps } from "./matching-steps.ts";
 
@@ -94,7 +94,7 @@ export class RegexProgram {
 
   private constructor(pattern: string) {
     const set = new RE2Set();
-    set.add(toByteString(pattern));
+    set.add(regexSourceOf(pattern));
     set.compile();
     this.#instructions = set.prog.inst;
     this.#start = set.prog.start;

@@ -48,6 +48,7 @@ const FILTERS = [
   "request.path.startsWith('/a') || request.path.endsWith('?')",
   "request.url_path.matches('v[0-9]')",
   "request.url_path.matches('(?i)^/api$')",
+  "request.url_path.matches('^/(?P<name>x)|^/(?P<name>y)')",
   "matches(request.url_path, '^/.$|z$')",
   "!request.useragent.contains('probe')",
   "!has(request.useragent) || !request.useragent.startsWith('kube-probe/')",
