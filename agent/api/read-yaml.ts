@@ -1,17 +1,9 @@
 // Parses YAML (or JSON) with one or more documents into resources. Reports every problem of every
 // document with its file and line.
-import {
-  type Document,
-  isMap,
-  isNode,
-  isScalar,
-  isSeq,
-  LineCounter,
-  type Node,
-  parseAllDocuments,
-} from "yaml";
+import { type Document, isMap, isNode, isScalar, isSeq, LineCounter, type Node } from "yaml";
 import { messageOf } from "../base/errors.ts";
 import type { Problem } from "../base/result.ts";
+import { parseKubernetesYaml, valueOfDocument } from "./kubernetes-yaml.ts";
 import { checkResource, type FieldPath } from "./parse-resource.ts";
 import { refOf, titleOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
@@ -38,8 +30,7 @@ export function readResources(text: string, file: string): ReadResources {
   if (text.length > TEXT_LENGTH_MAX)
     return refused(`is too large: more than ${TEXT_LENGTH_MAX} characters`);
   const lines = new LineCounter();
-  const documents = parseAllDocuments(text, { lineCounter: lines, prettyErrors: false });
-  if (!Array.isArray(documents)) return NOTHING; // The text has only comments, so the parser returned an empty stream.
+  const documents = parseKubernetesYaml(text, lines);
   if (documents.length > DOCUMENTS_MAX) return refused(`has more than ${DOCUMENTS_MAX} documents`);
 
   const resources: ResourceDocument[] = [];
@@ -87,8 +78,12 @@ function readDocument(document: Document, locationOf: (offset: number) => string
   const { contents } = document;
   if (contents === null) return NOTHING;
   let value: unknown;
+  const warnings: Problem[] = [];
   try {
-    value = document.toJS({ maxAliasCount: 100 });
+    value = valueOfDocument(document, (offset, key) => {
+      const reason = `has a \`<<\` that overrides the earlier key ${JSON.stringify(key)}, as in Kubernetes: write \`<<\` first to keep that value`;
+      warnings.push({ ...broken(offset, reason), severity: "warning" });
+    });
   } catch (error) {
     const reason = messageOf(error);
     return { ...NOTHING, problems: [broken(contents.range?.[0] ?? 0, reason)] };
@@ -103,7 +98,7 @@ function readDocument(document: Document, locationOf: (offset: number) => string
   );
   return {
     resources: accepted.map(({ resource }) => resource),
-    problems: checked.flatMap(({ problems }) => problems),
+    problems: [...warnings, ...checked.flatMap(({ problems }) => problems)],
     locations: new Map(accepted.map(({ resource, at }) => [titleOf(resource), at])),
   };
 }

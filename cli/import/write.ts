@@ -20,7 +20,7 @@ export function yamlOf({ resources, losses, services }: Imported, defaultVerdict
     ...(losses.length === 0 ? [] : ["", "Not translated:"]),
     ...losses.flatMap(lossLines),
   ].map((line) => `# ${line}`.trimEnd());
-  const options = { lineWidth: 0, aliasDuplicateObjects: false };
+  const options = { compat: "yaml-1.1", lineWidth: 0, aliasDuplicateObjects: false };
   const documents = resources.map((one) => stringify(one, options).trimEnd());
   return [cleanLines(head.join("\n")), ...documents].join("\n---\n");
 }

@@ -36,7 +36,7 @@ export async function print(
 
 export async function yamlText(value: unknown): Promise<string> {
   const { stringify } = await import("./yaml-package.ts");
-  return stringify(value, { lineWidth: 0, aliasDuplicateObjects: false });
+  return stringify(value, { compat: "yaml-1.1", lineWidth: 0, aliasDuplicateObjects: false });
 }
 
 const NO_BORDERS = {

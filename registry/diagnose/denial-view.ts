@@ -44,7 +44,7 @@ export function refusalPage(
     now: { isAdmitted: now.verdict === "allowed", reason: now.reason },
     edits: now.admit.map(({ value, ...edit }) => ({
       ...edit,
-      yaml: stringify(edit.edit === "add" ? [value] : value, { lineWidth: 0 }),
+      yaml: stringify(edit.edit === "add" ? [value] : value, { compat: "yaml-1.1", lineWidth: 0 }),
     })),
     notes: now.notes,
   };

@@ -10,7 +10,7 @@ const EFFECT_CHARS_MAX = 300;
 
 /** As `meshctl get -o yaml` prints it. */
 export const yamlOf = (value: unknown): string =>
-  stringify(value, { lineWidth: 0, aliasDuplicateObjects: false });
+  stringify(value, { compat: "yaml-1.1", lineWidth: 0, aliasDuplicateObjects: false });
 
 /** The fields that the author wrote. */
 const written = ({ apiVersion, kind, metadata, spec }: ResourceDocument) => ({
