@@ -76,9 +76,6 @@ test("unsupported Istio fields are rejected with their path", () => {
   expect(workload({ process: { mesosTask: "x" } })).toEqual([
     "spec.process.mesosTask is not supported yet: write a TaskWorkload (/usr/share/doc/ironmesh/docs/tasks/platforms.md)",
   ]);
-  expect(problemsIn(resource("telemetry.istio.io/v1", "Telemetry", { targetRefs: [] }))).toEqual([
-    "spec.targetRefs is not supported yet: write the labels of the Workload as selector",
-  ]);
 });
 
 test("a consistent hash has exactly one key, and no other balancer beside it", () => {
@@ -181,8 +178,7 @@ test("a `tls` route needs valid sniHosts", () => {
     "spec.tls[0].match[1].sniHosts is missing",
   ]);
   expect(virtualService({ tls: [{ match: [{ sniHosts: ["10.0.0.1", "*"] }], route }] })).toEqual([
-    "spec.tls[0].match[0].sniHosts[0] must be a host name: SNI cannot contain an IP address",
-    "spec.tls[0].match[0].sniHosts[1] must not be `*`: write a name that this resource's hosts cover",
+    expect.stringContaining("sniHosts[0] is an IP address, which few clients send as SNI"),
   ]);
   expect(
     virtualService({ hosts: ["*.x"], tls: [{ match: [{ sniHosts: ["a.x"] }], route }] }),
@@ -708,4 +704,46 @@ test("DYNAMIC_DNS needs wildcard hosts and a protocol that carries a host name",
   expect(dynamic(["*.example.com"], "HTTP", { endpoints: [{ address: "10.0.0.1" }] })).toEqual([
     "spec.endpoints are not used with resolution DYNAMIC_DNS, as in Istio",
   ]);
+});
+
+test("`targetRef` is stored as a list of one, and its problems have the written path", () => {
+  const targetRef = { kind: "Gateway", group: "gateway.networking.k8s.io", name: "public" };
+  for (const [apiVersion, kind] of [
+    [SECURITY, "AuthorizationPolicy"],
+    [SECURITY, "RequestAuthentication"],
+    ["telemetry.istio.io/v1", "Telemetry"],
+  ] as const) {
+    const problems = (spec: Spec) => problemsIn(resource(apiVersion, kind, spec));
+    const parsed = parseResource(resource(apiVersion, kind, { targetRef }));
+    expect(parsed.ok && parsed.value.spec).toEqual({ targetRefs: [targetRef] });
+    expect(problems({ targetRef: { ...targetRef, name: "" } })).toEqual([
+      "spec.targetRef.name must not be empty",
+    ]);
+    expect(problems({ targetRef, selector: { matchLabels: { a: "b" } } })[0]).toStartWith(
+      "spec.targetRef must not be set together",
+    );
+    expect(problems({ targetRef, targetRefs: [targetRef] })[0]).toStartWith(
+      "spec.targetRef is not",
+    );
+    expect(problems({ targetRef: null })[0]).toStartWith("spec.targetRef is empty");
+  }
+});
+
+test("a condition on one of Istio's mesh server names gets a warning", () => {
+  const values = [
+    "www.example.com",
+    "outbound.example.com",
+    "outbound_.9080_._.reviews.default.svc.cluster.local",
+    "outbound_.9080*",
+    "*_.v1_.reviews.default.mesh",
+  ];
+  const when = [
+    { key: "connection.sni", values },
+    { key: "request.headers[a]", values },
+  ];
+  expect(policy({ rules: [{ when }] })).toEqual(
+    [2, 3, 4].map((i) =>
+      expect.stringContaining(`when[0].values[${i}] is a server name of Istio's own mTLS`),
+    ),
+  );
 });

@@ -19,7 +19,8 @@ import type { ResourceDocument } from "./schema/document.ts";
 import { DRY_RUN, isDryRun } from "./schema/policy-values.ts";
 import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "./schema/regex.ts";
 import { SYSTEM_NAMESPACE } from "./schema/spiffe.ts";
-import { authorizationPolicySpec } from "./security/security.ts";
+import { withTargetList } from "./schema/target-refs.ts";
+import { type AuthorizationPolicySpec, authorizationPolicySpec } from "./security/security.ts";
 import { UNIT_BYTES_MAX } from "./session/session.ts";
 
 /**
@@ -69,7 +70,9 @@ export function checkResource(document: unknown, location: SourceLocation = ""):
 function checkBoundedResource(document: unknown, location: SourceLocation): CheckedResource {
   const problems: Problem[] = [];
   const found = envelopeOf(document);
-  const report = (severity: Problem["severity"], path: FieldPath, reason: string): void => {
+  const listed = withTargetList(found);
+  const report = (severity: Problem["severity"], inner: FieldPath, reason: string): void => {
+    const path = listed.writtenPath(inner);
     const at = typeof location === "string" ? location : location(path);
     problems.push({
       ...(at ? { location: at } : {}),
@@ -95,8 +98,8 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
         onDropped: (path) =>
           report("warning", ["spec", ...path], "is empty and is treated as unset, as in Istio"),
       })
-    : found.spec;
-  const parsed = schema.safeParse(spec, { error: errorMap });
+    : listed.spec;
+  const parsed = parseSpec(schema, spec);
   for (const issue of parsed.error?.issues ?? [])
     report("error", ["spec", ...issue.path], issue.message);
   if (parsed.success) for (const w of warningsOf(found, parsed.data)) report("warning", ...w);
@@ -112,6 +115,30 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
   return problems.some((p) => p.severity === "error")
     ? { resource: undefined, problems }
     : { resource, problems };
+}
+
+const YAML_1_1_TRUE = /^(?:y|Y|yes|Yes|YES|on|On|ON)$/;
+const YAML_1_1_FALSE = /^(?:n|N|no|No|NO|off|Off|OFF)$/;
+
+/**
+ * Kubernetes reads `yes` and `off` as booleans everywhere. Here they are booleans only where the
+ * schema needs one, so a label or header value `on` needs no quotes.
+ */
+function parseSpec(schema: z.ZodType, spec: unknown): z.ZodSafeParseResult<unknown> {
+  const parsed = schema.safeParse(spec, { error: errorMap });
+  const paths = (parsed.error?.issues ?? []).flatMap((issue) =>
+    issue.code === "invalid_type" && issue.expected === "boolean" ? [issue.path] : [],
+  );
+  if (paths.length === 0) return parsed;
+  const copy = JSON.parse(JSON.stringify(spec)); // aliases share their objects
+  for (const path of paths) {
+    const parent = path.slice(0, -1).reduce((value, part) => value?.[part], copy);
+    const key = path.at(-1) ?? "";
+    if (typeof parent?.[key] !== "string") continue;
+    if (YAML_1_1_TRUE.test(parent[key])) parent[key] = true;
+    else if (YAML_1_1_FALSE.test(parent[key])) parent[key] = false;
+  }
+  return schema.safeParse(copy, { error: errorMap });
 }
 
 const DEPTH_MAX = 64;
@@ -237,6 +264,7 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
         ["metadata", "annotations", DRY_RUN],
         "disables this AUDIT policy, which never denies anyway",
       ]),
+      ...meshServerNames(rules),
     ];
   }
   if (kind === "DestinationRule") {
@@ -262,5 +290,22 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
   if (kind === "VirtualService") return routeWarnings(spec as VirtualServiceSpec);
   return [];
 }
+
+/** Istio's sidecars send `outbound_.PORT_.SUBSET_.HOST` as the SNI of their own mTLS. */
+const ISTIO_SERVER_NAME = /^outbound[_|*]|_\./;
+
+const meshServerNames = (rules: NonNullable<AuthorizationPolicySpec["rules"]>): Warning[] =>
+  rules.flatMap(({ when = [] }, i) =>
+    when.flatMap((condition, j) =>
+      (["values", "notValues"] as const).flatMap((list) =>
+        (condition[list] ?? []).flatMap((value, k) =>
+          warningIf(condition.key === "connection.sni" && ISTIO_SERVER_NAME.test(value), [
+            ["spec", "rules", i, "when", j, list, k],
+            "is a server name of Istio's own mTLS, and never matches: connection.sni is the name in the app's TLS. Select the service by targetRefs, or its port by `to.operation.ports`",
+          ]),
+        ),
+      ),
+    ),
+  );
 
 const warningIf = (condition: boolean, warning: Warning): Warning[] => (condition ? [warning] : []);

@@ -42,8 +42,8 @@ export function summaryOf(doc: ResourceDocument): string {
       return `${concurrency ? count(concurrency, "thread") : "a thread a core"} for ${selected(selector?.matchLabels)}`;
     }
     case "Telemetry": {
-      const { selector, ...signals } = specOf(doc, "Telemetry");
-      return `${Object.keys(signals).join(", ") || "nothing"} for ${selected(selector?.matchLabels)}`;
+      const { selector, targetRefs, ...signals } = specOf(doc, "Telemetry");
+      return `${Object.keys(signals).join(", ") || "nothing"} for ${targetsText({ selector, targetRefs })}`;
     }
     case "PeerAuthentication": {
       const { selector, mtls } = specOf(doc, "PeerAuthentication");

@@ -1,14 +1,29 @@
 // Warns about VirtualService settings that are valid but probably unintended.
 import type { HeaderOperationsSpec } from "../schema/http-fields.ts";
 import { RETRY_NEVER } from "../schema/policy-values.ts";
+import { isAddress } from "../schema/schema-parts.ts";
 import type { HttpMatchSpec } from "./http-match.ts";
 import type { HttpRouteSpec, VirtualServiceSpec } from "./virtual-service.ts";
 
 type Warning = readonly [path: readonly (string | number)[], reason: string];
 
-export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warning[] => [
+export const routeWarnings = ({ http = [], tcp = [], tls = [] }: VirtualServiceSpec): Warning[] => [
   ...unreachableRoutes("http", http),
   ...unreachableRoutes("tcp", tcp),
+  ...tls.flatMap(({ match }, i) =>
+    match.flatMap(({ sniHosts }, j) =>
+      sniHosts.flatMap((host, k): Warning[] =>
+        isAddress(host)
+          ? [
+              [
+                ["spec", "tls", i, "match", j, "sniHosts", k],
+                "is an IP address, which few clients send as SNI: match by destinationSubnets",
+              ],
+            ]
+          : [],
+      ),
+    ),
+  ),
   ...http.flatMap(unusedForwardingFields),
   ...http.flatMap(({ retries }, i) =>
     RETRY_NEVER.filter((word) => retries?.retryOn?.includes(word)).map(

@@ -175,16 +175,10 @@ const tlsRoute = fields({
           .check(
             across((hosts, report) => {
               if (hosts.length === 0) report("must not be empty");
-              hosts.forEach((host, at) => {
-                if (isAddress(host))
-                  report("must be a host name: SNI cannot contain an IP address", at);
-                if (host === "*")
-                  report("must not be `*`: write a name that this resource's hosts cover", at);
-              });
             }),
           )
           .describe(
-            "Server names (SNI) to match: an exact name, `*.x` for all subdomains of x, or `*-x` for that suffix. Each must be within this resource's `hosts`.",
+            "Server names (SNI) to match: an exact name, `*.x` for all subdomains of x, `*-x` for that suffix, or `*` for every connection, also without SNI. Each must be within this resource's `hosts`.",
           ),
         destinationSubnets: list(cidr)
           .optional()

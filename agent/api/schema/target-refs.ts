@@ -43,8 +43,35 @@ const targetRef = fields(
 export const targetRefs = nonEmptyList(targetRef)
   .optional()
   .describe(
-    "Alternative to a selector: applies the policy to calls to these Services and to clients of these Gateways. Clients without an agent do not identify the Service, so the policy applies to all their traffic to the same app port. Default: all.",
+    "Alternative to a selector: applies the policy to calls to these Services and to clients of these Gateways. Clients without an agent do not identify the Service, so the policy applies to all their traffic to the same app port. `targetRef` stands for a list of one. Default: all.",
   );
+
+const KINDS_WITH_TARGET_REF = ["AuthorizationPolicy", "RequestAuthentication", "Telemetry"];
+
+type Path = readonly PropertyKey[];
+
+/**
+ * Turns Istio's older `targetRef` into `targetRefs`, so that no later code can overlook it.
+ * `writtenPath` maps a path in the result back to the document. A spec with both stays invalid.
+ */
+export function withTargetList({
+  kind = "",
+  spec,
+}: {
+  readonly kind?: string | undefined;
+  readonly spec?: unknown;
+}): { readonly spec: unknown; writtenPath(path: Path): Path } {
+  const takesOne =
+    KINDS_WITH_TARGET_REF.includes(kind) && typeof spec === "object" && spec !== null;
+  if (!takesOne || !("targetRef" in spec) || "targetRefs" in spec)
+    return { spec, writtenPath: (path) => path };
+  const { targetRef: only, ...others } = spec;
+  return {
+    spec: { ...others, targetRefs: [only] },
+    writtenPath: (path) =>
+      path[1] === "targetRefs" ? ["spec", "targetRef", ...path.slice(3)] : path,
+  };
+}
 
 interface PolicyTargeting {
   readonly selector?: unknown;

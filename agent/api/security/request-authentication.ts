@@ -138,18 +138,15 @@ function checkKeySource(rule: KeyFields, report: Report): void {
   });
 }
 
-export const requestAuthenticationSpec = fields(
-  {
-    selector,
-    targetRefs,
-    jwtRules: list(jwtRule)
-      .optional()
-      .describe(
-        "A token must satisfy one of the rules that read its location. The rules of all RequestAuthentications for a workload are combined.",
-      ),
-  },
-  { notYet: { targetRef: "write targetRefs" } },
-).check(across(checkSelectorOrTargets));
+export const requestAuthenticationSpec = fields({
+  selector,
+  targetRefs,
+  jwtRules: list(jwtRule)
+    .optional()
+    .describe(
+      "A token must satisfy one of the rules that read its location. The rules of all RequestAuthentications for a workload are combined.",
+    ),
+}).check(across(checkSelectorOrTargets));
 export type RequestAuthenticationSpec = z.infer<typeof requestAuthenticationSpec>;
 export type JwtRuleSpec = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];
 

@@ -219,33 +219,30 @@ const rule = fields({
     .describe("Further conditions. All must match. Default: none."),
 });
 
-export const authorizationPolicySpec = fields(
-  {
-    selector,
-    targetRefs,
-    action: z
-      .enum(["ALLOW", "DENY", "AUDIT", "CUSTOM"])
-      .optional()
-      .describe(
-        "CUSTOM policies are evaluated first, then DENY, then ALLOW. CUSTOM sends matching requests to external authorization (ext_authz), which can deny them but cannot override other policies. Once a workload has an ALLOW policy, only requests that match one pass. AUDIT only logs and counts matches. Default ALLOW.",
-      ),
-    provider: fields({
-      name: nonEmpty.describe(
-        "Name of an entry in the MeshConfig's `extensionProviders`. If it does not exist, matching requests are denied.",
-      ),
-    })
-      .optional()
-      .describe("The external authorization provider of a CUSTOM policy."),
-    rules: z
-      .array(rule)
-      .max(512)
-      .optional()
-      .describe(
-        "Any rule may match. An ALLOW policy without rules allows nothing. The empty rule `{}` matches everything.",
-      ),
-  },
-  { notYet: { targetRef: "write targetRefs" } },
-).check(
+export const authorizationPolicySpec = fields({
+  selector,
+  targetRefs,
+  action: z
+    .enum(["ALLOW", "DENY", "AUDIT", "CUSTOM"])
+    .optional()
+    .describe(
+      "CUSTOM policies are evaluated first, then DENY, then ALLOW. CUSTOM sends matching requests to external authorization (ext_authz), which can deny them but cannot override other policies. Once a workload has an ALLOW policy, only requests that match one pass. AUDIT only logs and counts matches. Default ALLOW.",
+    ),
+  provider: fields({
+    name: nonEmpty.describe(
+      "Name of an entry in the MeshConfig's `extensionProviders`. If it does not exist, matching requests are denied.",
+    ),
+  })
+    .optional()
+    .describe("The external authorization provider of a CUSTOM policy."),
+  rules: z
+    .array(rule)
+    .max(512)
+    .optional()
+    .describe(
+      "Any rule may match. An ALLOW policy without rules allows nothing. The empty rule `{}` matches everything.",
+    ),
+}).check(
   across((spec, report) => {
     checkSelectorOrTargets(spec, report);
     const { action, provider } = spec;

@@ -4,6 +4,7 @@
 
 import * as z from "zod";
 import { across, fields, labels, list, nonEmpty, percentValue } from "../schema/schema-parts.ts";
+import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
 import { parseExpression } from "./expression.ts";
 import { headerName } from "./otlp-provider.ts";
 import { checkTagExpressions, metricsEntry } from "./telemetry-metrics.ts";
@@ -135,32 +136,40 @@ const accessLogging = fields({
     .describe("Logs only the calls that match. Default: all."),
 });
 
-const BY_SELECTOR = "write the labels of the Workload as selector";
-
-export const telemetrySpec = fields(
-  {
-    selector: fields({
-      matchLabels: labels.optional().describe("The workload must have all of these labels."),
-    })
-      .optional()
-      .describe("Workloads of this namespace that it applies to. Default: all."),
-    metrics: list(metricsEntry(providerRefs.max(4), workloadMode))
-      .max(16)
-      .check(across(checkTagExpressions))
-      .optional()
-      .describe("Selects traffic metrics and their providers. See docs/tasks/metrics.md."),
-    tracing: list(tracing)
-      .max(16)
-      .optional()
-      .describe(
-        "Spans of HTTP and gRPC requests. A later entry overrides the fields that it sets.",
-      ),
-    accessLogging: list(accessLogging)
-      .max(8)
-      .optional()
-      .describe("Access logs. If several entries name one provider, the last one applies."),
-  },
-  { notYet: { targetRef: BY_SELECTOR, targetRefs: BY_SELECTOR } },
+export const telemetrySpec = fields({
+  selector: fields({
+    matchLabels: labels.optional().describe("The workload must have all of these labels."),
+  })
+    .optional()
+    .describe("Workloads of this namespace that it applies to. Default: all."),
+  targetRefs: targetRefs.describe(
+    "Alternative to a selector: the workloads of this namespace that serve these Gateways or back these Services. It applies to all of their traffic. `targetRef` stands for a list of one.",
+  ),
+  metrics: list(metricsEntry(providerRefs.max(4), workloadMode))
+    .max(16)
+    .check(across(checkTagExpressions))
+    .optional()
+    .describe("Selects traffic metrics and their providers. See docs/tasks/metrics.md."),
+  tracing: list(tracing)
+    .max(16)
+    .optional()
+    .describe("Spans of HTTP and gRPC requests. A later entry overrides the fields that it sets."),
+  accessLogging: list(accessLogging)
+    .max(8)
+    .optional()
+    .describe("Access logs. If several entries name one provider, the last one applies."),
+}).check(
+  across((spec, report) => {
+    checkSelectorOrTargets(spec, report);
+    for (const [i, { kind }] of spec.targetRefs?.entries() ?? [])
+      if (kind === "GatewayClass")
+        report(
+          "must not be GatewayClass in a Telemetry: name each Gateway",
+          "targetRefs",
+          i,
+          "kind",
+        );
+  }),
 );
 export type TelemetrySpec = z.infer<typeof telemetrySpec>;
 export type TracingSpec = z.infer<typeof tracing>;

@@ -338,6 +338,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   },
   "Telemetry": {
     selector: "mapping",
+    targetRefs: "list",
     metrics: "list",
     tracing: "list",
     accessLogging: "list",

@@ -507,6 +507,27 @@ describe("client TLS at a gateway", () => {
     expect(world.hellos).toHaveLength(before);
   });
 
+  test("sniHosts `*` takes every name of the passthrough server, and no other", () => {
+    const replyTo = (host: string, hello: Iterable<number>): string => {
+      const passing = new GatewayMesh(
+        gateway(`[${server("rest", host, "PASSTHROUGH")}]`) +
+          rule(
+            "{ hosts: ['*'], gateways: [public], tls: [{ match: [{ sniHosts: ['*'] }], route: [{ destination: { host: cache } }] }] }",
+          ) +
+          CACHE,
+        ["web", "api"],
+      );
+      const client = passing.dial(443);
+      client?.send(Uint8Array.from(hello));
+      passing.mesh.clock.pass(100);
+      return client?.text ?? "";
+    };
+    expect(replyTo("'*'", helloFor("a.example.org"))).toContain("a.example.org");
+    expect(replyTo("'*'", helloFor(undefined))).not.toBe("");
+    expect(replyTo("'*.example.org'", helloFor("a.example.org"))).toContain("a.example.org");
+    expect(replyTo("'*.example.org'", helloFor("a.example.com"))).toBe("");
+  });
+
   test("the app gets the client's real certificate, never a forged header", () => {
     const forged = "x-forwarded-client-cert: Hash=1; x_forwarded_client_cert: Hash=2";
     const seenBy = (host: string) =>

@@ -106,3 +106,37 @@ test("tags that would leak credentials or forge an identity are refused", () => 
     expect.stringContaining("is reserved"),
   ]);
 });
+
+test("a Telemetry with a target applies only to the workloads of its namespace behind that target", () => {
+  const aimed = (name: string, target: string) =>
+    telemetryDocument(name, `targetRef: ${target}, tracing: [{ ${tag("aimed")} }]`);
+  const { client, server } = tracingOf(
+    sampling(5) + aimed("default/a", "{ kind: Service, name: server }"),
+  );
+  expect([client?.server?.tags, server?.server?.tags]).toMatchObject([[], [{ name: "aimed" }]]);
+  const atGateway = (namespace: string) => {
+    const target = "{ kind: Gateway, group: gateway.networking.k8s.io, name: public }";
+    const { client: host, problems } =
+      compileDocuments(`${providerDocuments()}${sampling(5)}${aimed(`${namespace}/a`, target)}
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: edge, namespace: default }
+spec: { hosts: [client-vm], serviceAccount: client, process: { agent: true } }
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: { name: public, namespace: ${namespace} }
+spec:
+  gatewayClassName: ironmesh
+  addresses: [{ type: Hostname, value: edge.default }]
+  listeners: [{ name: web, port: 80, protocol: HTTP }]
+`);
+    const tagged = host.workloads.filter(
+      ({ telemetry }) => telemetry?.tracing?.client?.tags.length,
+    );
+    return [...tagged.map(({ name }) => name), ...problems.map(({ reason }) => reason)];
+  };
+  expect(atGateway("default")).toEqual(["edge"]);
+  expect(atGateway("other")).toEqual([expect.stringContaining("is ignored for default/edge")]);
+});

@@ -3,22 +3,21 @@
 // https://istio.io/latest/docs/tasks/observability/telemetry/#scope-inheritance-and-overrides
 
 import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
-import { type Labels, labelsMatch } from "../../match/labels.ts";
 import type { Telemetry } from "../../telemetry.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
 import { checkAccessLogs, compileAccessLogs } from "./access-logs.ts";
 import type { ProviderMesh } from "./ext-authz.ts";
 import { checkMetrics, compileMetrics } from "./metrics.ts";
+import { type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
 import { TelemetryProviders } from "./telemetry-providers.ts";
 import { checkTracing, compileTracing } from "./tracing.ts";
+import { policyTargetOf } from "./workloads.ts";
 
 type Resource = Rule<TelemetrySpec>;
 
-interface Selected {
+interface Selected extends PolicyTarget {
   readonly name: string;
-  readonly namespace: string;
-  readonly labels: Labels;
 }
 
 export class Telemetries {
@@ -26,6 +25,8 @@ export class Telemetries {
   readonly #providers: TelemetryProviders;
   readonly #rootNamespace: string;
   readonly #problems: ProblemList;
+  /** Adds what `targetRefs` can name. */
+  readonly #asTarget: (workload: Selected) => PolicyTarget;
 
   constructor(
     sources: Sources,
@@ -36,6 +37,13 @@ export class Telemetries {
     this.#providers = new TelemetryProviders(sources, mesh, problems);
     this.#rootNamespace = mesh.rootNamespace;
     this.#problems = problems;
+    const hasTargets = this.#resources.some(({ spec }) => spec.targetRefs !== undefined);
+    this.#asTarget = (workload) => {
+      const isSame = ({ namespace, name }: Selected) =>
+        namespace === workload.namespace && name === workload.name;
+      const source = hasTargets ? sources.Workload.find(isSame) : undefined;
+      return source === undefined ? workload : policyTargetOf(source, sources, mesh.hosts);
+    };
     checkMetrics(this.#resources, this.#providers);
     checkTracing(this.#resources, this.#providers);
     checkAccessLogs(this.#resources, this.#providers);
@@ -59,12 +67,22 @@ export class Telemetries {
   #layersOf(workload: Selected | undefined): TelemetrySpec[] {
     const namespaces = new Set([this.#rootNamespace, workload?.namespace ?? this.#rootNamespace]);
     const layers = [...namespaces].map((namespace) =>
-      this.#oldest(namespace, `namespace ${namespace}`, (wanted) => wanted === undefined),
+      this.#oldest(namespace, `namespace ${namespace}`, (one) => !isSelective(one)),
     );
     if (workload !== undefined) {
-      const { namespace, name, labels } = workload;
-      const selects = (wanted?: Labels) => wanted !== undefined && labelsMatch(wanted, labels);
+      const { namespace, name } = workload;
+      const target = this.#asTarget(workload);
+      const selects = (one: Resource) =>
+        isSelective(one) && policyScopeOf(one, target, "") !== undefined;
       layers.push(this.#oldest(namespace, `${namespace}/${name}`, selects));
+      // The owner of a Gateway must not read the other traffic of a shared gateway workload.
+      for (const one of this.#resources)
+        if (one.namespace !== namespace && selects(one))
+          this.#problems.warn(
+            one.title,
+            "spec.targetRefs",
+            `is ignored for ${namespace}/${name}, which is in another namespace: write a Telemetry there`,
+          );
     }
     return layers.flatMap((one) => one?.spec ?? []);
   }
@@ -72,10 +90,10 @@ export class Telemetries {
   #oldest(
     namespace: string,
     subject: string,
-    applies: (wanted: Labels | undefined) => boolean,
+    applies: (one: Resource) => boolean,
   ): Resource | undefined {
     const [first, ...others] = this.#resources.filter(
-      (one) => one.namespace === namespace && applies(wantedBy(one)),
+      (one) => one.namespace === namespace && applies(one),
     );
     for (const { title } of others)
       this.#problems.warn(
@@ -88,5 +106,5 @@ export class Telemetries {
 }
 
 /** An empty selector counts as none, as in Istio. */
-const wantedBy = ({ spec: { selector } }: Resource): Labels | undefined =>
-  Object.keys(selector?.matchLabels ?? {}).length === 0 ? undefined : selector?.matchLabels;
+const isSelective = ({ spec: { selector, targetRefs } }: Resource): boolean =>
+  targetRefs !== undefined || Object.keys(selector?.matchLabels ?? {}).length > 0;
