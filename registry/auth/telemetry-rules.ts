@@ -1,5 +1,7 @@
 // Finds Telemetry fields that affect other namespaces and so require an admin. All workloads of a
 // host share one scrape, and one export per collector.
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { literalOf } from "../../agent/api/telemetry/metric-tags.ts";
 import type { TelemetrySpec } from "../../agent/api/telemetry/telemetry.ts";
 import type { Violation } from "./route-rules.ts";
 
@@ -29,4 +31,22 @@ export function* telemetryViolations({
     yield ["spec.metrics", `override more than ${TAG_OVERRIDES_MAX} tags, which slows whole hosts`];
   else if (new Set(added).size > ADDED_LABELS_MAX)
     yield ["spec.metrics", `add more than ${ADDED_LABELS_MAX} labels to the scrapes of hosts`];
+}
+
+/** Compiling the largest regex takes about as long as parsing this many characters. */
+const REGEX_CHARS = 256;
+
+/** The cost of compiling a resource's expressions, in characters. */
+export function expressionSizeOf({ kind, spec }: ResourceDocument): number {
+  if (kind !== "Telemetry") return 0;
+  const { accessLogging = [], metrics = [] } = spec as TelemetrySpec;
+  const tags = metrics
+    .flatMap(({ overrides = [] }) => overrides)
+    .flatMap(({ tagOverrides = {} }) => Object.values(tagOverrides))
+    .flatMap(({ value }) => (value === undefined || literalOf(value) ? [] : value));
+  const filters = accessLogging.flatMap(({ filter }) => filter?.expression ?? []);
+  return [...new Set([...tags, ...filters])].reduce(
+    (sum, text) => sum + text.length + REGEX_CHARS * (text.split("matches").length - 1),
+    0,
+  );
 }

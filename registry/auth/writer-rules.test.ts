@@ -347,6 +347,14 @@ test("the regexes of a namespace are bounded by their compiled size", () => {
   expect(check?.(created, [one])[0]?.reason).toContain("more than 32768 instructions in regexes");
 });
 
+test("the expressions of a namespace are bounded, because data threads compile them", () => {
+  const expression = Array(35).fill("request.id.matches('a')").join("||");
+  const one = resource("Telemetry", `{accessLogging: [{filter: {expression: "${expression}"}}]}`);
+  const created = [{ before: undefined, after: one, subject: one }];
+  expect(refusedPaths(one)).toEqual([]);
+  expect(check?.(created, [one])[0]?.reason).toContain("more than 16384 characters in expressions");
+});
+
 test("the values in a namespace's policies are bounded, because a request may visit each", () => {
   const paths = Array.from({ length: 9_000 }, (_, i) => `/${i}`);
   const one = {

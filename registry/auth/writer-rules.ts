@@ -27,7 +27,7 @@ import {
   virtualServiceViolations,
   WILDCARD_HOSTS,
 } from "./route-rules.ts";
-import { telemetryViolations } from "./telemetry-rules.ts";
+import { expressionSizeOf, telemetryViolations } from "./telemetry-rules.ts";
 import { workloadViolations } from "./workload-rules.ts";
 
 /**
@@ -39,6 +39,8 @@ export const NAMESPACE_CHARS_MAX = 1_048_576;
 const NAMESPACE_ROUTES_MAX = 2_000;
 /** One request may be compared with each value, once for each line of a repeated header. */
 const NAMESPACE_POLICY_VALUES_MAX = 16_384;
+/** Data threads parse them, at up to 20 µs for each character. */
+const NAMESPACE_EXPRESSION_CHARS_MAX = 16_384;
 export const PROBLEMS_MAX = 100;
 
 type Rule<K extends Kind> = (spec: SpecOfKind[K], own: NamespaceView) => Iterable<Violation>;
@@ -176,6 +178,7 @@ function quotaProblems(
       ({ kind, spec }) =>
         ["AuthorizationPolicy", "RateLimit"].includes(kind) ? valuesIn(spec) : 0,
     ],
+    [NAMESPACE_EXPRESSION_CHARS_MAX, "characters in expressions", expressionSizeOf],
     [NAMESPACE_CHARS_MAX, "characters of JSON", (one) => JSON.stringify(one).length],
   ];
   return quotas.flatMap(([max, unit, sizeOf]) => {

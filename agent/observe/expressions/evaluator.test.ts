@@ -80,6 +80,12 @@ test("a repeated result is reused only if all attributes that it read are unchan
     evaluate(Object.fromEntries([...text].map((value, i) => ["abc"[i], value]))),
   );
   expect(results).toEqual(["x", "x", "w", "z", "y", "w", undefined]);
+  const long = "x".repeat(300);
+  expect([
+    evaluate({ a: "1", b: long }),
+    evaluate({ a: "1" }),
+    evaluate({ a: "1", b: long }),
+  ]).toEqual([long, undefined, long]);
 });
 
 test("an invalid expression is rejected with its position", () => {
@@ -135,8 +141,9 @@ test("long values exhaust a call's budget, after which a tag has no value", () =
 test("the expressions of a call share one budget, and a filter beyond it matches", () => {
   const evaluator = new Evaluator();
   const call = recordedCall(TRAFFIC, false, HTTP);
+  let filters = 0;
   const matches = (): boolean => {
-    const filter = evaluator.filter(`${"1+".repeat(250)}1 == 0`);
+    const filter = evaluator.filter(`${"1+".repeat(250)}1 == ${filters++}`);
     return filter.ok && filter.value(call);
   };
   expect([matches(), matches()]).toEqual([false, true]);

@@ -28,6 +28,11 @@ const STEPS_PER_CALL = 20_000;
 /** The library needs up to 2 µs for an operation that yields an error. */
 const STEPS_PER_OPERATION = 50;
 
+/** At the limit, the cache starts again. */
+const COMPILED_MAX = 1_024;
+/** A longer value is not stored for comparison with the next call's. */
+const STORED_CHARS_MAX = 256;
+
 /** Undefined is CEL's error: an attribute is absent, or an operation has failed. */
 type Value = boolean | bigint | number | string | undefined;
 export type Evaluate = (call: LoggedCall) => Value;
@@ -36,6 +41,8 @@ export class Evaluator {
   readonly #budget = new RegexBudget(STEPS_PER_CALL, STEPS_PER_CALL);
   /** The regexes of the expression that is running. */
   #regexes: ReadonlyMap<string, RegexProgram | undefined> = new Map();
+  /** Parsing is slow, and each new snapshot repeats its expressions for each workload and side. */
+  readonly #compiled = new Map<string, Result<Evaluate, string>>();
   readonly #env = celEnv({
     funcs: replacedFunctions(this.#budget, (pattern) => this.#regexes.get(pattern)),
   });
@@ -55,6 +62,14 @@ export class Evaluator {
 
   /** The function returns undefined once the budget is exceeded. */
   compile(text: string, use: ExpressionUse): Result<Evaluate, string> {
+    const key = `${use} ${text}`;
+    if (this.#compiled.size >= COMPILED_MAX) this.#compiled.clear();
+    const compiled = this.#compiled.get(key) ?? this.#plan(text, use);
+    this.#compiled.set(key, compiled);
+    return compiled;
+  }
+
+  #plan(text: string, use: ExpressionUse): Result<Evaluate, string> {
     const parsed = parseExpression(text, use);
     if (!parsed.ok) return parsed;
     const { tree, patterns, operations } = parsed.value;
@@ -70,8 +85,13 @@ export class Evaluator {
       this.#regexes = regexes;
       const result = inputs.record(call, run);
       if (budget.isExceeded) return undefined;
-      last = isCelError(result) ? undefined : isCelUint(result) ? result.value : (result as Value);
-      return last;
+      const value = isCelError(result)
+        ? undefined
+        : isCelUint(result)
+          ? result.value
+          : (result as Value);
+      last = inputs.isComplete ? value : undefined;
+      return value;
     });
   }
 }
@@ -89,7 +109,8 @@ class Inputs {
   readonly #read: Attribute[] = [];
   readonly #values: AttributeValue[] = [];
   #count = 0;
-  #isComplete = false;
+  /** False if the last evaluation was over budget, or read a value that was not stored. */
+  isComplete = false;
   #call: LoggedCall | undefined;
 
   constructor({ attributes }: Expression, budget: RegexBudget) {
@@ -99,7 +120,7 @@ class Inputs {
   }
 
   areUnchangedIn(call: LoggedCall): boolean {
-    if (!this.#isComplete) return false;
+    if (!this.isComplete) return false;
     for (let i = 0; i < this.#count; i++)
       if (this.#valueOf(this.#read[i] as Attribute, call) !== this.#values[i]) return false;
     return !this.#budget.isExceeded;
@@ -108,16 +129,19 @@ class Inputs {
   record<T>(call: LoggedCall, run: (variables: Record<string, CelInput>) => T): T {
     this.#call = call;
     this.#count = 0;
+    this.isComplete = true;
     const result = run(this.#variables);
     this.#call = undefined;
-    this.#isComplete = !this.#budget.isExceeded;
+    this.isComplete &&= !this.#budget.isExceeded;
     return result;
   }
 
   #variable(attribute: Attribute) {
     const value = this.#valueOf(attribute, this.#call as LoggedCall);
+    const isStored = typeof value !== "string" || value.length <= STORED_CHARS_MAX;
+    this.isComplete &&= isStored;
     this.#read[this.#count] = attribute;
-    this.#values[this.#count++] = value;
+    this.#values[this.#count++] = isStored ? value : undefined;
     if (value === undefined) return ABSENT;
     return attribute.type === "int" ? BigInt(value) : value;
   }

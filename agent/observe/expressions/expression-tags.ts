@@ -44,7 +44,6 @@ export class ExpressionTags implements CallTags {
   readonly #rules = new MetricRules();
   /** Keyed by reporter, then by ownWorkloadOf(). */
   #groups = { source: new Map<string, Groups>(), destination: new Map<string, Groups>() };
-  #compiled = new Map<string, Evaluate>();
   #appliedConfig = "";
   #familyCount = 0;
 
@@ -62,7 +61,6 @@ export class ExpressionTags implements CallTags {
     if (text === this.#appliedConfig) return;
     this.#appliedConfig = text;
     this.#groups = { source: new Map(), destination: new Map() };
-    this.#compiled = new Map();
   }
 
   request(traffic: Traffic, call: LoggedCall, requestBytes: number, responseBytes: number): void {
@@ -135,12 +133,8 @@ export class ExpressionTags implements CallTags {
 
   /** An expression that only a newer server accepts has no value. */
   #compile(expression: string): Evaluate {
-    const known = this.#compiled.get(expression);
-    if (known !== undefined) return known;
     const compiled = this.#evaluator.compile(expression, "tag");
-    const evaluate = compiled.ok ? compiled.value : () => undefined;
-    this.#compiled.set(expression, evaluate);
-    return evaluate;
+    return compiled.ok ? compiled.value : () => undefined;
   }
 
   #familyOf<F extends RequestFamily | ConnectionFamily>(
