@@ -188,12 +188,21 @@ export class MeshView {
    * are local too, but they denote services.
    */
   ownPortAt({ address, port }: OriginalDestination, isUdp = false): InboundAt | undefined {
-    const { tables, snapshot } = this;
+    const { tables } = this;
     const at = isUdp ? tables.udpInboundAt(address, port) : tables.inboundAt(address, port);
-    if (at === undefined) return undefined;
-    const isOwn =
-      snapshot.host.addresses.includes(address) || this.#clusterCache.isLocalAddress(address);
-    return isOwn && !isVirtual(address) ? at : undefined;
+    return at !== undefined && this.isOwnAddress(address) && !isVirtual(address) ? at : undefined;
+  }
+
+  /** True if the kernel would deliver to this host. */
+  isOwnAddress(address: string): boolean {
+    return (
+      this.snapshot.host.addresses.includes(address) || this.#clusterCache.isLocalAddress(address)
+    );
+  }
+
+  /** True for a virtual IP that passes nothing through (Service.undeclaredPorts). */
+  isMeshOnly(address: string): boolean {
+    return isVirtual(address) && this.tables.passingServiceAt(address) === undefined;
   }
 
   /**
@@ -287,7 +296,8 @@ export class ClientView {
   #hidden: Set<number> | undefined;
   #hiddenCount = 0;
   readonly #clusters: (UpstreamCluster | undefined)[] = [];
-  readonly #plans = new Map<Destination, ForwardPlan>();
+  /** The routes of a rule with several matches share their destinations, but not their plans. */
+  readonly #plans = new Map<HttpRoute, Map<Destination, ForwardPlan>>();
 
   constructor(mesh: MeshView, workload: number | undefined, clusterCache: ClusterCache) {
     const local = workload === undefined ? undefined : mesh.snapshot.workloads[workload];
@@ -388,7 +398,7 @@ export class ClientView {
   }
 
   plan(route: HttpRoute, destination: Destination): ForwardPlan | undefined {
-    const known = this.#plans.get(destination);
+    const known = this.#plans.get(route)?.get(destination);
     if (known !== undefined) return known;
     if (route.action.is !== "forward") return undefined;
     const cluster =
@@ -396,7 +406,7 @@ export class ClientView {
     const plan = forwardPlan(route, route.action, destination, cluster);
     const version = this.#versionOf(destination);
     const made = version === undefined ? plan : { ...plan, version };
-    this.#plans.set(destination, made);
+    this.#plans.set(route, (this.#plans.get(route) ?? new Map()).set(destination, made));
     return made;
   }
 

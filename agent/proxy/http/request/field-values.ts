@@ -1,24 +1,31 @@
 // Evaluates Envoy's format operators in a route's header values
 // (agent/base/format/field-format.ts). Request operators are filled in when the request is
 // forwarded, and response operators when the response arrives.
-import { concat } from "../../../base/bytes.ts";
+import { concat, readText } from "../../../base/bytes.ts";
 import { addressIn, fillFormat, type Operator, portIn } from "../../../base/format/field-format.ts";
 import { formatTime } from "../../../base/format/time-format.ts";
 import type { TlsFacts } from "../../../base/net/tls-settings.ts";
+import { headerReader } from "../../../policy/request-view.ts";
 import type { HeaderEdit, HeaderField } from "../../../policy/routing.ts";
-import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
+import type { Head, RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
 import type { Peers } from "./access-record.ts";
 import { certificatePart } from "./certificate-parts.ts";
-import { type FieldPlan, type ForwardPlan, fieldPlan } from "./traffic-plan.ts";
+import {
+  type FieldPlan,
+  type ForwardPlan,
+  fieldPlan,
+  fieldsOf,
+  type LocalReply,
+} from "./traffic-plan.ts";
 
 type Resolve = (operator: Operator, fields: EditedFields) => string | undefined;
 
 /** A head with the edits so far applied. */
 class EditedFields {
-  readonly head: RequestHead | ResponseHead;
+  readonly head: Pick<Head, "joined">;
   readonly #changed = new Map<string, string | undefined>();
 
-  constructor(head: RequestHead | ResponseHead) {
+  constructor(head: Pick<Head, "joined">) {
     this.head = head;
   }
 
@@ -101,6 +108,17 @@ export function fillReply(
   return finishEdits([early], { ...response, upstream: undefined });
 }
 
+/** Fills in header values for a request that has the headers `fields`. Omits empty ones. */
+export function fillFields(
+  formats: readonly HeaderField[],
+  info: RequestInfo,
+  fields: readonly HeaderField[],
+): readonly HeaderField[] {
+  const seen = new EditedFields({ joined: headerReader(fields).header });
+  const edit = { set: formats, add: [], remove: [] };
+  return fill(edit, (one) => requestValue(one, info, seen), true).set;
+}
+
 /** Returns undefined for a response operator. */
 function requestValue(
   { name, argument }: Operator,
@@ -179,14 +197,18 @@ function requestValue(
 const timeBy = (format: string, atMs: number | undefined): string =>
   atMs === undefined ? "" : formatTime(format || "%Y-%m-%dT%H:%M:%E3SZ", new Date(atMs));
 
-/** Returns the first parameter with that name, undecoded. */
+/** Returns the first parameter with that name. Both are percent-decoded, as in Envoy. */
 function paramIn(query: string, name: string): string {
-  const found = query
-    .replace(/^\?/, "")
-    .split("&")
-    .find((pair) => pair.split("=", 1)[0] === name);
-  return found?.slice(name.length + 1) ?? "";
+  const found = query.split("&").find((pair) => decoded(pair.split("=", 1)[0] ?? "") === name);
+  return decoded(found?.replace(/^[^=]*=?/, "") ?? "");
 }
+
+/** Control bytes stay encoded. */
+const decoded = (text: string): string =>
+  text.replace(/(?:%(?!7f)[2-9a-f][0-9a-f])+/gi, (run) => {
+    const bytes = Uint8Array.from(run.slice(1).split("%"), (hex) => Number.parseInt(hex, 16));
+    return readText(bytes, 0, bytes.length);
+  });
 
 /** For `NAME?OTHER`, returns the first non-empty value. */
 const firstOf = (argument: string, resolve: (name: string) => string): string =>
@@ -241,6 +263,13 @@ export function finishPlan(plan: FieldPlan, head: ResponseHead, response: Respon
       : responseValue(operator, response);
   const made = fieldPlan((plan.late ?? []).map((edit) => fields.edit(edit, resolve)));
   return { drops: [...made.drops, ...plan.drops], tail: concat([made.tail, plan.tail]) };
+}
+
+/** Adds a plan's response headers to a reply that replaces its forwarding. */
+export function withPlanHeaders(reply: LocalReply, { responseEdits }: ForwardPlan): LocalReply {
+  const { status, flag: flags, details } = reply;
+  const response = { status, flags, details, afterMs: 0, attempts: 0, upstream: undefined };
+  return { ...reply, fields: fieldsOf(finishEdits(responseEdits, response)) };
 }
 
 /** Computes the header edits for a local reply. */

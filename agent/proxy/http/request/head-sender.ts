@@ -2,10 +2,11 @@
 // place if nothing follows the head, and otherwise builds both in the thread's scratch area. There
 // is one per thread, and its output is valid only during the current event.
 
-import { bytesOf } from "../../../base/bytes.ts";
+import { bytesOf, concat } from "../../../base/bytes.ts";
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import type { Network } from "../../../base/net/net.ts";
 import type { RequestIds } from "../../../observe/logs/request-id.ts";
+import type { Rewrite } from "../../../policy/routing.ts";
 import {
   editInPlace,
   editInto,
@@ -20,7 +21,16 @@ import { SCHEME_NAME, takesScheme } from "./scheme-field.ts";
 import type { FieldPlan, ForwardPlan } from "./traffic-plan.ts";
 
 const AS_IT_IS: RequestRewrite = { target: undefined, authority: undefined };
+/** A longer copy of the path could make a request too large for its app. */
+const ORIGINAL_BYTES_MAX = 4_096;
+const ORIGINAL_PATH = originalField("x-envoy-original-path");
+const ORIGINAL_HOST = originalField("x-envoy-original-host");
+const CRLF = bytesOf("\r\n");
 const CLOSE = bytesOf("connection: close\r\n");
+
+function originalField(name: string): { readonly name: string; readonly prefix: Uint8Array } {
+  return { name, prefix: bytesOf(`${name}: `) };
+}
 
 export class HeadSender {
   /** The output is bytes[start..end). */
@@ -68,6 +78,7 @@ export class HeadSender {
     const tail = this.#requestTail(head, identityFields, plan.request);
     trace?.propagate(head, plan, tail, this.madeId);
     if (head.find(SCHEME_NAME) >= 0 && !takesScheme(plan)) head.drop(SCHEME_NAME);
+    if (plan.rewrite !== undefined) this.#addOriginals(head, plan.rewrite);
     if (tail.isFull) return -1;
     const rewrite = plan.rewrite === undefined ? undefined : rewriteOf(plan.rewrite, plan, head);
     if (rewrite === undefined && plan.rewrite !== undefined) return -1;
@@ -102,7 +113,7 @@ export class HeadSender {
     if (plan !== undefined) {
       for (const name of plan.drops) head.drop(name);
       tail.append(plan.tail);
-      if (tail.isFull) return -1;
+      if (tail.isFull) return this.#writeLong(head, plan.tail, isLast, bytes, headEnd, stop);
     }
     if (isLast) tail.append(CLOSE);
     if (tail.isEmpty && head.droppedCount === 0 && head.minorVersion === 1) {
@@ -114,10 +125,18 @@ export class HeadSender {
     return this.#write(head, tail, bytes, headEnd, stop, headEnd === stop ? limit : 0);
   }
 
-  /** Writes the head of a 101, without the bytes that follow it. */
-  writeSwitch(head: ResponseHead, bytes: Uint8Array, headEnd: number): number {
-    this.#tail.reset();
-    return this.#write(head, this.#tail, bytes, headEnd, headEnd, 0);
+  /** For fields that exceed the FieldTail, such as the session cookies of an ext_authz provider. */
+  #writeLong(
+    head: ResponseHead,
+    fields: Uint8Array,
+    isLast: boolean,
+    bytes: Uint8Array,
+    headEnd: number,
+    stop: number,
+  ): number {
+    const all = isLast ? concat([fields, CLOSE]) : fields;
+    if (!head.hasRoomFor(all.length)) return -1;
+    return this.#write(head, { bytes: all, start: 0, end: all.length }, bytes, headEnd, stop, 0);
   }
 
   #requestTail(head: RequestHead, identityFields: Uint8Array, plan: FieldPlan): FieldTail {
@@ -135,9 +154,25 @@ export class HeadSender {
     return tail;
   }
 
+  /** Tells the app what a rewrite has replaced, as Envoy does. */
+  #addOriginals(head: RequestHead, { uri, uriRegex, authority }: Rewrite): void {
+    if ((uri ?? uriRegex) !== undefined)
+      this.#addOriginal(head, ORIGINAL_PATH, head.targetStart, head.targetEnd);
+    if (authority !== undefined)
+      this.#addOriginal(head, ORIGINAL_HOST, head.hostStart, head.hostEnd);
+  }
+
+  #addOriginal(head: RequestHead, field: typeof ORIGINAL_PATH, start: number, end: number): void {
+    head.drop(field.name);
+    if (start === end || end - start > ORIGINAL_BYTES_MAX) return;
+    this.#tail.append(field.prefix);
+    this.#tail.append(head.bytes, start, end);
+    this.#tail.append(CRLF);
+  }
+
   #write(
     head: RequestHead | ResponseHead,
-    tail: FieldTail,
+    tail: Pick<FieldTail, "bytes" | "start" | "end">,
     bytes: Uint8Array,
     headEnd: number,
     stop: number,
