@@ -13,10 +13,10 @@ import {
 } from "../../../test/support/telemetry/traced-mesh.ts";
 import { readResources } from "../../api/read-yaml.ts";
 import { TAP_LEASE_MS, type Tap } from "../../api/session/taps.ts";
-import { compileCallFilter } from "../../api/telemetry/call-filter.ts";
 import { LINE_BYTES_MAX } from "../../base/format/logged-call.ts";
 import { failClosedForm } from "../../policy/fail-closed/closed-form.ts";
 import { Capabilities } from "../../policy/fail-closed/document-reader.ts";
+import { Evaluator } from "../expressions/evaluator.ts";
 import { AccessOutputs } from "./access-outputs.ts";
 
 const meshConfig = (spec: object): string => `
@@ -33,8 +33,16 @@ const STDOUT = { accessLogFile: "/dev/stdout" };
 /** Captures the logs of the host that runs `server`. */
 function logged(documents: string) {
   const mesh = new DocumentMesh(documents);
-  const app = { response: OK };
-  serve(mesh, 8080, (end, nth) => respondEach(app.response)(end, nth), "10.0.0.2");
+  const app = { response: OK, send: (_text: string) => {} };
+  serve(
+    mesh,
+    8080,
+    (end, nth) => {
+      app.send = (text) => end.send(bytesOfLatin1(text));
+      return respondEach(app.response)(end, nth);
+    },
+    "10.0.0.2",
+  );
   const { accessLog } = mesh.server.plane.deps;
   let written = "";
   const outputs = new AccessOutputs({
@@ -45,7 +53,7 @@ function logged(documents: string) {
       written += lines;
     },
   });
-  outputs.update(compileDocuments(documents).server);
+  outputs.update(compileDocuments(documents).server, { evaluator: new Evaluator() });
   const request = (target = "/", ...headers: string[]): string => {
     written = "";
     const head = [`GET ${target} HTTP/1.1`, "host: server", ...headers, "", ""].join("\r\n");
@@ -55,7 +63,7 @@ function logged(documents: string) {
     expect(mesh.bugs).toEqual([]);
     return written;
   };
-  return { mesh, app, outputs, accessLog, request };
+  return { mesh, app, outputs, accessLog, request, lines: () => written.trim().split("\n") };
 }
 
 test("accessLogFile writes Istio's default line, without tokens or a forged original path", () => {
@@ -138,23 +146,30 @@ test("filters choose by status, duration and caller, and an absent attribute mat
   }
 });
 
-test("an invalid filter is rejected with its position", () => {
-  for (const [expression, reason] of [
-    ["response.code >= '500'", "character 18: expected int, not string"],
-    ["request.duration > 500", "such as duration('500ms')"],
-    ["response.cod > 1", "character 1: response.cod is not supported"],
-    ["request.path.matches('a')", "known methods are startsWith"],
-    ["request.headers['Authorization'] == 'a'", "holds credentials"],
-    ["response.code = 1", "character 15"],
-    ["response.code", "expected bool"],
-    ["request.path == 'a", "expected text in quotes"],
-    ["true &&", "its end"],
-    ["(".repeat(1_000), "nest at most"],
-  ] as const)
-    expect(compileCallFilter(expression)).toEqual({
-      ok: false,
-      error: expect.stringContaining(reason),
-    });
+test("the durations of a request, its response and their transfer are logged in milliseconds", () => {
+  const accessLogFormat =
+    "%REQUEST_DURATION% %RESPONSE_DURATION% %RESPONSE_TX_DURATION% %DURATION%";
+  const { mesh, app, request, accessLog, lines } = logged(
+    meshConfig({ ...STDOUT, accessLogFormat }),
+  );
+  expect(request()).toMatch(/^0 \d \d \d\n$/);
+  app.response = "";
+  const post = (rest: string): number[] => {
+    const client = mesh.dial("server.default.mesh", 80);
+    client.send(bytesOfLatin1("POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 2\r\n\r\na"));
+    mesh.clock.pass(300);
+    if (rest !== "") client.send(bytesOfLatin1(rest));
+    mesh.clock.pass(100);
+    app.send("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n");
+    mesh.clock.pass(500);
+    if (rest === "") client.stream?.reset();
+    else app.send("x");
+    mesh.clock.pass(100);
+    accessLog.flush();
+    return (lines().at(-1) ?? "").split(" ").map((ms) => Math.round(Number(ms) / 100) * 100);
+  };
+  expect(post("b")).toEqual([300, 400, 500, 900]);
+  expect(post("")).toEqual([Number.NaN, 400, Number.NaN, 900]);
 });
 
 test("files outside the log directory and unknown format operators are rejected", () => {
@@ -244,7 +259,7 @@ test("an older agent ignores the access log fields instead of failing closed", (
 const TAP: Tap = {
   id: "a",
   kind: "tap",
-  filter: "true",
+  filter: {},
   rate: 1,
   tail: 0,
   charsMax: 9_999,
@@ -269,15 +284,42 @@ test("a tap works without a log, omits the query, is rate limited, and ends with
   expect(accessLog.isOn).toBe(false);
 });
 
+test("a tap shows only the calls that meet all of its conditions", () => {
+  const { outputs, request } = logged("");
+  const identity = "spiffe://mesh/ns/default/sa/client";
+  const isShown = (filter: Tap["filter"], other: Partial<Tap> = {}): boolean => {
+    const tap = { ...TAP, rate: 500, filter, ...other };
+    outputs.read(tap);
+    request("/a?b");
+    return outputs.read(tap).lines.length > 0;
+  };
+  expect(isShown({ statuses: ["503", "2xx"], identity, method: "GET", pathPrefix: "/a" })).toBe(
+    true,
+  );
+  expect(isShown({ statuses: ["200"], service: { hosts: [], ports: [8080] } })).toBe(true);
+  const others: Tap["filter"][] = [
+    { statuses: ["201", "5xx"] },
+    { isFailed: true },
+    { minDurationMs: 1_000 },
+    { identity: "" },
+    { method: "PUT" },
+    { pathPrefix: "/a?" },
+    { service: { hosts: ["other"], ports: [80] } },
+  ];
+  expect(others.filter((filter) => isShown(filter))).toEqual([]);
+  expect(isShown({}, { direction: "outbound" })).toBe(false);
+  expect(isShown({}, { workloads: ["default/other"] })).toBe(false);
+});
+
 test("tailing the logs returns only logged calls, including earlier ones", () => {
-  const filter = { expression: "request.path != '/quiet'" };
+  const filter = { expression: "request.path != '/a-quiet'" };
   const { outputs, request } = logged(logging("default/a", { ...to("envoy"), filter }));
-  const tap: Tap = { ...TAP, kind: "logs", tail: 5, filter: "request.path != '/other'" };
+  const tap: Tap = { ...TAP, kind: "logs", tail: 5, filter: { pathPrefix: "/a" } };
   const paths = (lines: readonly string[]) => lines.map((line) => JSON.parse(line).path);
-  for (const path of ["/before", "/quiet", "/other"]) request(path);
-  expect(paths(outputs.read(tap).earlier)).toEqual(["/before"]);
-  for (const path of ["/after", "/quiet", "/other"]) request(path);
-  expect(paths(outputs.read(tap).lines)).toEqual(["/after"]);
+  for (const path of ["/a1", "/a-quiet", "/other"]) request(path);
+  expect(paths(outputs.read(tap).earlier)).toEqual(["/a1"]);
+  for (const path of ["/a2", "/a-quiet", "/other"]) request(path);
+  expect(paths(outputs.read(tap).lines)).toEqual(["/a2"]);
 });
 
 test("the debug log names the endpoint and the reason of a failed attempt, and no query", () => {

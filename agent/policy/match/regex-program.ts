@@ -2,7 +2,7 @@
 // program, and this file runs it as an NFA (Thompson 1968). The library's own matchers cannot be
 // interrupted, and its DFA may take 8 MiB for each regex.
 import { RE2Set } from "re2js";
-import { regexReason } from "../../api/schema/regex.ts";
+import { regexReason, regexSourceOf } from "../../api/schema/regex.ts";
 import { toByteString } from "../../base/bytes.ts";
 import { matchingSteps } from "./matching-steps.ts";
 
@@ -16,7 +16,15 @@ const STEPS_MAX = 1_000_000;
  */
 export class RegexBudget {
   #steps = 0;
-  #limit = STEPS_MIN;
+  #limit: number;
+  readonly #stepsMin: number;
+  readonly #stepsMax: number;
+
+  constructor(stepsMin = STEPS_MIN, stepsMax = STEPS_MAX) {
+    this.#stepsMin = stepsMin;
+    this.#stepsMax = stepsMax;
+    this.#limit = stepsMin;
+  }
 
   /** If true, results since the last reset() are unreliable, and the caller must fail closed. */
   get isExceeded(): boolean {
@@ -25,13 +33,14 @@ export class RegexBudget {
 
   reset(): void {
     this.#steps = 0;
-    this.#limit = STEPS_MIN;
+    this.#limit = this.#stepsMin;
   }
 
   /** Raises the limit for a value of this length in bytes, unless it is already exceeded. */
   allowFor(length: number): void {
     if (this.isExceeded) return;
-    this.#limit = Math.max(this.#limit, Math.min(STEPS_MAX, STEPS_MIN + length * STEPS_PER_BYTE));
+    const allowed = Math.min(this.#stepsMax, this.#stepsMin + length * STEPS_PER_BYTE);
+    this.#limit = Math.max(this.#limit, allowed);
   }
 
   /** Returns false if the budget is exceeded. */
@@ -85,7 +94,7 @@ export class RegexProgram {
 
   private constructor(pattern: string) {
     const set = new RE2Set();
-    set.add(toByteString(pattern));
+    set.add(regexSourceOf(pattern));
     set.compile();
     this.#instructions = set.prog.inst;
     this.#start = set.prog.start;
