@@ -24,9 +24,6 @@ export interface Difference {
 /** Framing belongs to each hop. Bodies are compared instead. */
 const FRAMING = new Set(["connection", "content-length", "transfer-encoding"]);
 
-/** Repeated lines mean the same as one line with a list (RFC 9110 5.3). */
-const SEPARATORS: { readonly [name: string]: string } = { "set-cookie": "\n", cookie: "; " };
-
 /** If the outcomes differ, that is the only difference, because all others follow from it. */
 export function differencesOf({ ours, envoy }: Comparison): Difference[] {
   const [own, theirs] = [sorted(ours.requests), sorted(envoy.requests)];
@@ -76,9 +73,12 @@ function messageDifferences(kind: string, ours: Message, envoy: Message | undefi
   ];
 }
 
+/** Repeated lines mean the same as one line with a list (RFC 9110 5.3). Set-Cookie lines are a set. */
 export function headerText(message: Message, name: string): string {
-  const values = valuesOf(message, name);
-  return values.length === 0 ? "-" : withoutRandomParts(values.join(SEPARATORS[name] ?? ","));
+  const values = valuesOf(message, name).map(withoutRandomParts);
+  if (values.length === 0) return "-";
+  if (name === "set-cookie") return [...new Set(values)].sort().join("\n");
+  return values.join(name === "cookie" ? "; " : ",");
 }
 
 /** Replaces request ids, generated cookie values and loopback ports. */

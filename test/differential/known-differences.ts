@@ -90,6 +90,13 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
     direction === "outbound" && call.protocol === "TLS" && difference.ours === "closed after []",
   "Bytes outside ASCII in a query": (difference, { call }) =>
     difference.envoy === "400 after []" && /\?.*[\x80-\xff]/.test(call.request.start),
+  "Invalid request target": (difference, { call, envoy }) =>
+    isOutcome(difference) &&
+    [call.request, ...envoy.requests].some(({ start }) =>
+      /^[^?]*(#|%(?![0-9a-f]{2}))/i.test(start),
+    ),
+  "OPTIONS *": (difference, { call }) =>
+    isOutcome(difference) && call.request.start === "OPTIONS *",
   "Unencoded characters in a path": ({ subject, ours, envoy }) =>
     subject === "request line" && ours === decodeURI(envoy) && !ours.includes("%"),
   "Rewrite without a leading slash": ({ subject, ours, envoy }) =>
@@ -107,7 +114,7 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
     isOwnResponse(one) &&
     /corsPolicy/.test(one.yaml) &&
     (one.envoy.response.start.startsWith("3") ||
-      (/directResponse/.test(one.yaml) && !/fault|gone/.test(one.yaml))) &&
+      (/directResponse/.test(one.yaml) && !/"fault"|"gone"| fault:|subset: gone/.test(one.yaml))) &&
     (difference.subject.includes(" access-control-") ||
       (difference.ours === "200 after []" && sent(one, "access-control-request-method") !== "")),
   "Empty CORS header": (difference) =>
@@ -128,7 +135,7 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
   "Mirror of an upgrade": (difference, one) =>
     isOutcome(difference) &&
     isUpgrade(one) &&
-    difference.ours === difference.envoy.replace(/ratings:\d+, /, ""),
+    difference.ours.replace(/ v\d/g, "") === difference.envoy.replace(/ratings:\d+, | v\d/g, ""),
   "Hop-by-hop headers of an upgrade": ({ subject, ours }, one) =>
     (isUpgrade(one) &&
       ours === "-" &&

@@ -51,7 +51,7 @@ export function applyCors(
       ),
       ...field("access-control-allow-headers", policy.headers === "*" ? headers : policy.headers),
       ...field("access-control-max-age", policy.maxAge),
-      ...field("access-control-expose-headers", exposed),
+      ...field("access-control-expose-headers", isAllowed ? exposed : ""),
     ],
   };
 }
