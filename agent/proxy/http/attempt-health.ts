@@ -11,6 +11,8 @@ import type { ForwardPlan } from "./request/traffic-plan.ts";
 const HTTP_STATUSES = [...GRPC_STATUSES.values()].map(({ http }) => http);
 const DEADLINE_EXCEEDED = "4";
 const UNIMPLEMENTED = "12";
+/** A route's timeout does not count if the client took more of it to send the request. */
+const SENDING_SHARE_MAX = 0.1;
 
 interface Request {
   readonly plan: ForwardPlan | undefined;
@@ -23,6 +25,8 @@ export class AttemptHealth {
   /** The gRPC method, or the route of another request. Undefined if no failure of this request needs evidence. */
   #method: string | undefined;
   #startMs = 0;
+  /** When the attempt began or got more of the request. Until then the endpoint waited for the client. */
+  #sentMs = 0;
 
   constructor(request: Request, clock: { readonly recentMs: number }) {
     this.#request = request;
@@ -37,7 +41,12 @@ export class AttemptHealth {
   }
 
   startAttempt(): void {
-    if (this.#method !== undefined) this.#startMs = this.#clock.recentMs;
+    this.#startMs = this.#clock.recentMs;
+    this.#sentMs = this.#startMs;
+  }
+
+  onRequestBytes(): void {
+    this.#sentMs = this.#clock.recentMs;
   }
 
   reportStatus(target: Target, status: number): void {
@@ -52,15 +61,18 @@ export class AttemptHealth {
       cluster.successes.record(this.#method, target.endpoint.id, nowMs - this.#startMs, nowMs);
       cluster.report(target, verdict);
     } else if (grpc.status === DEADLINE_EXCEEDED || grpc.status === UNIMPLEMENTED)
-      this.#reportWithEvidence(target, verdict, grpc.timeoutMs);
+      this.#reportWithEvidence(target, verdict, grpc.timeoutMs - (this.#sentMs - this.#startMs));
     else cluster.report(target, verdict);
   }
 
   reportTimeout(target: Target, by: "route" | "client"): void {
     const { plan } = this.#request;
     if (plan === undefined) return;
-    if (by === "route" && !hasClientTimeout(plan)) plan.cluster?.report(target, "no_answer");
-    else this.#reportWithEvidence(target, "no_answer", this.#clock.recentMs - this.#startMs);
+    const nowMs = this.#clock.recentMs;
+    if (by === "client" || hasClientTimeout(plan))
+      this.#reportWithEvidence(target, "no_answer", nowMs - this.#sentMs);
+    else if (this.#sentMs - this.#startMs <= SENDING_SHARE_MAX * (nowMs - this.#startMs))
+      plan.cluster?.report(target, "no_answer");
   }
 
   #reportWithEvidence(target: Target, verdict: Verdict, allowedMs: number): void {

@@ -186,6 +186,7 @@ export class Attempts implements Waiter {
     const upstream = this.#upstream;
     const stream = upstream?.isConnected === true ? upstream.stream : undefined;
     const isWritten = this.#sendBuffer.send(stream, bytes, start, end);
+    this.#health.onRequestBytes();
     this.passEnd();
     return isWritten;
   }

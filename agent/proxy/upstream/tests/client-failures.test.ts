@@ -56,6 +56,19 @@ spec: { hosts: [out.example], http: [{ ${route}, route: [{ destination: { host: 
     return failed;
   }
 
+  /** Sends a request whose body, the byte `!`, follows after `afterMs`. */
+  call(fields: string, afterMs = 0): void {
+    const client = this.#mesh.dial("out.example", 80);
+    client.send(
+      `POST /a.A/Get HTTP/1.1\r\nhost: out.example\r\ncontent-length: 1\r\n${fields}\r\n`,
+    );
+    this.#mesh.clock.pass(afterMs);
+    client.send("!");
+    this.#mesh.clock.pass(600);
+    client.stream?.reset();
+    this.#mesh.clock.pass(10);
+  }
+
   get ejections(): number {
     return this.#mesh.client.count("ironmesh_endpoint_ejections_total");
   }
@@ -130,5 +143,18 @@ test("the timeout of a client's own route ejects an endpoint that hangs", () => 
 test("a client that withholds its request body ejects no endpoint", () => {
   const service = new Service(() => undefined, "timeout: 500ms");
   expect(service.failures("/", "content-length: 1\r\n")).toBe(20);
+  expect(service.ejections).toBe(0);
+});
+
+test.each([
+  ["the route's timeout", "timeout: 500ms", ""],
+  ["the timeout of a try", "retries: { attempts: 1, perTryTimeout: 500ms, retryOn: '409' }", ""],
+  ["its deadline", "retries: { attempts: 0 }", within(500)],
+])("a client that ends its body just before %s ejects no endpoint", (_, route, fields) => {
+  const service = new Service((request) => (request.endsWith("!") ? 0 : undefined), route);
+  for (let i = 0; i < 6; i++) {
+    service.call(fields);
+    service.call(fields, 480);
+  }
   expect(service.ejections).toBe(0);
 });
