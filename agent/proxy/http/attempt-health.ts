@@ -53,12 +53,16 @@ export class AttemptHealth {
     const { plan, grpc } = this.#request;
     const cluster = plan?.cluster;
     if (cluster === undefined) return;
-    const equivalent = grpc.status === "" ? status : (HTTP_STATUSES[Number(grpc.status)] ?? status);
+    // gRPC servers reject malformed headers with 4xx and INTERNAL.
+    const hasOwnStatus = grpc.status === "" || (status >= 400 && status < 500);
+    const equivalent = hasOwnStatus ? status : (HTTP_STATUSES[Number(grpc.status)] ?? status);
     const verdict = verdictOf(equivalent, cluster.view.outlier?.errorCodes);
     if (this.#method === undefined) cluster.report(target, verdict);
     else if (verdict === "success") {
       const nowMs = this.#clock.recentMs;
-      cluster.successes.record(this.#method, target.endpoint.id, nowMs - this.#startMs, nowMs);
+      // A rejection does not show that the method exists, or how long it takes.
+      if (equivalent < 400)
+        cluster.successes.record(this.#method, target.endpoint.id, nowMs - this.#startMs, nowMs);
       cluster.report(target, verdict);
     } else if (grpc.status === DEADLINE_EXCEEDED || grpc.status === UNIMPLEMENTED)
       this.#reportWithEvidence(target, verdict, grpc.timeoutMs - (this.#sentMs - this.#startMs));

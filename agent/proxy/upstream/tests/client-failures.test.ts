@@ -34,9 +34,11 @@ spec: { hosts: [out.example], http: [{ ${route}, route: [{ destination: { host: 
       this.#mesh.fabric.host(ADDRESSES[endpoint] ?? "").listen(80, (stream) => {
         const end = new TextEnd().attach(stream);
         end.onText = () => {
-          const status = app(end.take(), endpoint);
-          const response = `HTTP/1.1 200 OK\r\ngrpc-status: ${status}\r\ncontent-length: 0\r\n\r\n`;
-          if (status !== undefined) this.#mesh.clock.after(APP_MS, () => end.send(response));
+          const request = end.take();
+          const status = app(request, endpoint);
+          const [http, ms] = request.includes("x-malformed") ? [400, 0] : [200, APP_MS];
+          const response = `HTTP/1.1 ${http} OK\r\ngrpc-status: ${status}\r\ncontent-length: 0\r\n\r\n`;
+          if (status !== undefined) this.#mesh.clock.after(ms, () => end.send(response));
         };
       });
   }
@@ -62,7 +64,7 @@ spec: { hosts: [out.example], http: [{ ${route}, route: [{ destination: { host: 
     client.send(
       `POST /a.A/Get HTTP/1.1\r\nhost: out.example\r\ncontent-length: 1\r\n${fields}\r\n`,
     );
-    this.#mesh.clock.pass(afterMs);
+    if (afterMs > 0) this.#mesh.clock.pass(afterMs);
     client.send("!");
     this.#mesh.clock.pass(600);
     client.stream?.reset();
@@ -155,6 +157,23 @@ test.each([
   for (let i = 0; i < 6; i++) {
     service.call(fields);
     service.call(fields, 480);
+  }
+  expect(service.ejections).toBe(0);
+});
+
+test.each([
+  ["a short deadline", 3, within(APP_MS - 10), 0],
+  ["an unknown method", 8, GRPC, 12],
+  // grpc-go responds with 400 and INTERNAL to a malformed grpc-timeout.
+  ["INTERNAL with status 400", 13, `${GRPC}x-malformed: 1\r\n`, 13],
+])("rejected calls, in turn with %s, eject no endpoint", (_, rejection, fields, status) => {
+  const service = new Service((request) => {
+    if (!request.endsWith("!")) return undefined;
+    return request.includes("x-rejected") ? rejection : status;
+  });
+  for (let i = 0; i < 6; i++) {
+    service.call(`${GRPC}x-malformed: 1\r\nx-rejected: 1\r\n`);
+    service.call(fields);
   }
   expect(service.ejections).toBe(0);
 });
