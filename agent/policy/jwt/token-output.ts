@@ -1,7 +1,8 @@
 // Builds the headers that pass a verified token to the app (outputPayloadToHeader,
 // outputClaimToHeaders), in Envoy's format.
+import { isMapping } from "../../api/schema/document.ts";
 import { bytesOf } from "../../base/bytes.ts";
-import { type Claims, claimAt, isNumberClaim } from "../end-user.ts";
+import { isNumberClaim } from "../end-user.ts";
 import type { TokenRule } from "../jwt-rules.ts";
 import type { ParsedToken } from "./parse.ts";
 
@@ -17,21 +18,24 @@ export function outputOf(
   const { payloadHeader, claimHeaders = [] } = rule;
   const fields: OutputField[] = payloadHeader === undefined ? [] : [[payloadHeader, payload]];
   for (const { header, claim } of claimHeaders) {
-    const value = textOf(findClaim(claims, claim));
+    const value = textOf(findClaim(claims, claim.join(".")));
     if (value !== "" && FIELD_VALUE.test(value)) fields.push([header, value]);
   }
   return fields;
 }
 
 /**
- * Finds the claim whose name was split at its dots. A dot means nesting, as in Envoy. If that finds
- * nothing, it may belong to a name: Auth0's `https://a.example/roles`, or Kubernetes' `kubernetes.io`.
+ * Finds the claim with a dotted name. A dot means nesting, as in Envoy. If that finds nothing, it
+ * may belong to a name: Auth0's `https://a.example/roles`, or Kubernetes' `kubernetes.io`. The
+ * search goes by the token's members, so its cost is linear in the token's size.
  */
-function findClaim(claims: unknown, parts: readonly string[]): unknown {
-  if (parts.length === 0 || claims === undefined) return claims;
-  for (let i = 1; i <= parts.length; i++) {
-    const inner = claimAt(claims as Claims, [parts.slice(0, i).join(".")]);
-    const found = findClaim(inner, parts.slice(i));
+export function findClaim(claims: unknown, name: string): unknown {
+  if (!isMapping(claims)) return undefined;
+  const keys = Object.keys(claims).filter(
+    (key) => (name[key.length] ?? ".") === "." && name.startsWith(key),
+  );
+  for (const key of keys.sort((a, b) => a.length - b.length)) {
+    const found = key === name ? claims[key] : findClaim(claims[key], name.slice(key.length + 1));
     if (found !== undefined) return found;
   }
   return undefined;

@@ -8,6 +8,7 @@ import {
 } from "../../../../test/support/gateway/login-mesh.ts";
 import { Signer } from "../../../../test/support/security/tokens.ts";
 import { userIn } from "../../../policy/authz/recorded-claims.ts";
+import { findClaim } from "../../../policy/jwt/token-output.ts";
 
 let signer: Signer;
 beforeAll(async () => {
@@ -184,6 +185,20 @@ const tokenWith = (members: string) => signer.signText(`{"iss":"${ISSUER}","sub"
 test("a nested claim comes before one with a dot in its name", async () => {
   const token = await tokenWith('"a.b":"flat","a":{"b":"nested"},"a.c":"flat"');
   expect(await send(token, ["a.b", "a.c", "a.d"], {})).toEqual([200, "nested", "flat", undefined]);
+});
+
+test("the search for a long dotted name reads each member of the token once at most", () => {
+  let reads = 0;
+  const counted: ProxyHandler<object> = {
+    getOwnPropertyDescriptor(target, key) {
+      reads++;
+      return Reflect.getOwnPropertyDescriptor(target, key);
+    },
+  };
+  const tree = (depth: number): object =>
+    new Proxy(depth === 0 ? {} : { a: tree(depth - 1), "a.a": tree(depth - 1) }, counted);
+  expect(findClaim(tree(4), "a.".repeat(255).concat("a"))).toBeUndefined();
+  expect(reads).toBeLessThanOrEqual(30);
 });
 
 describe("a number", () => {
