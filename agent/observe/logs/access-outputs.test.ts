@@ -11,6 +11,7 @@ import {
   TracedMesh,
   telemetryDocument,
 } from "../../../test/support/telemetry/traced-mesh.ts";
+import { keySetOf, Signer } from "../../../test/support/security/tokens.ts";
 import { readResources } from "../../api/read-yaml.ts";
 import { TAP_LEASE_MS, type Tap } from "../../api/session/taps.ts";
 import { compileCallFilter } from "../../api/telemetry/call-filter.ts";
@@ -326,4 +327,24 @@ test("the error log has the normalised request line, with or without a Host", ()
     { method: "DELETE", path: "/b?c", authority: "server" },
     { method: "GET", path: "/old", authority: "" },
   ]);
+});
+
+test("a claim header is logged with the token's value, and never with the client's", async () => {
+  const signer = await Signer.make("ES256");
+  const outputClaimToHeaders = [{ header: "x-user", claim: "sub" }];
+  const jwtRules = [{ issuer: "id", jwks: keySetOf(signer), outputClaimToHeaders }];
+  const { mesh, request } =
+    logged(`${meshConfig({ ...STDOUT, accessLogFormat: "%REQ(x-user)% %RESPONSE_CODE%" })}---
+apiVersion: security.istio.io/v1
+kind: RequestAuthentication
+metadata: { name: users }
+spec: ${JSON.stringify({ jwtRules })}
+`);
+  const token = `authorization: Bearer ${await signer.sign({ iss: "id", sub: "alice" })}`;
+  expect(request("/", "x-user: root")).toBe("- 200\n");
+  expect(request("/", "x-user: root", "authorization: Bearer forged")).toBe("- 401\n");
+  request("/", token);
+  await mesh.server.tokensVerified();
+  mesh.clock.pass(100);
+  expect(request("/", "x-user: root", token)).toEndWith("alice 200\n");
 });

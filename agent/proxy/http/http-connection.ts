@@ -185,8 +185,10 @@ export class HttpConnection
       if (stop < 0) return end;
     }
     this.#state = body.isDone ? "responding" : "body";
-    const { start } = head; // a filter may move the head
+    const { start, droppedCount } = head; // a filter may move the head
     const decision = this.#decisionFor(head, exchange);
+    // The access log must not show a forged header that a filter has dropped.
+    if (head.bytes !== bytes || head.droppedCount !== droppedCount) exchange.entry?.begin(head);
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
       exchange.trace = this.context.tracer?.begin(tracing, head, this.#activeMs - exchange.startMs);
