@@ -268,6 +268,8 @@ export class RequestHead extends Head {
    * for each request.
    */
   scheme: "http" | "https" = "http";
+  /** True at a gateway, which will write `scheme` to x-forwarded-proto if the head has none. */
+  forwardsScheme = false;
   /** Holds the head once it was extended (extend.ts). It is reused for later requests. */
   ownBytes: Uint8Array = NO_BYTES;
   readonly #lastAuthority = new LastText();
@@ -281,6 +283,7 @@ export class RequestHead extends Head {
   override forget(bytes: Uint8Array, start: number): void {
     super.forget(bytes, start);
     this.scheme = "http";
+    this.forwardsScheme = false;
     this.forgetTarget();
   }
 

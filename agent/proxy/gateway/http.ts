@@ -126,6 +126,8 @@ export class GatewayHandler implements RequestHandler {
     if (filters === undefined || routing === undefined) return localReply(this.#gone);
     head.scheme = this.#schemeOf(head);
     head.drop(SCHEME_NAME); // fieldsFor() sets it again
+    if (!this.#isBehindProxies) head.drop("x-forwarded-proto");
+    head.forwardsScheme = true;
     if (this.#caller.identity === undefined) dropForged(head);
     const stopped = filters.run(pause, from);
     this.client = filters.client;

@@ -26,12 +26,19 @@ export class HeadView implements RequestView {
     return this.head.scheme;
   }
   header(lowerCaseName: string): string | undefined {
-    return this.head.joined(lowerCaseName);
+    return isImplied(this.head, lowerCaseName) ? this.head.scheme : this.head.joined(lowerCaseName);
   }
   headerValues(lowerCaseName: string): readonly string[] {
-    return this.head.values(lowerCaseName);
+    const { head } = this;
+    return isImplied(head, lowerCaseName) ? [head.scheme] : head.values(lowerCaseName);
   }
 }
+
+const FORWARDED_PROTO = "x-forwarded-proto";
+
+/** As in Envoy, a gateway's policies and routes see the x-forwarded-proto that its app will get. */
+const isImplied = (head: RequestHead, name: string): boolean =>
+  head.forwardsScheme && name === FORWARDED_PROTO && head.find(name) < 0;
 
 /** A request as JSON. */
 export interface RequestFacts extends Omit<RequestView, keyof HeaderReader> {
@@ -53,5 +60,6 @@ export function storedView({ head, method, path, authority, scheme, user }: Head
   const fields: HeaderField[] = [];
   for (let i = 0; i < head.fieldCount; i++)
     if (head.dropped[i] === 0) fields.push([head.name(i).toLowerCase(), head.value(i)]);
+  if (isImplied(head, FORWARDED_PROTO)) fields.push([FORWARDED_PROTO, scheme]);
   return viewOf({ method, path, authority, scheme, user, fields });
 }

@@ -143,6 +143,18 @@ describe("at a gateway", () => {
     }
   });
 
+  test("a client's x-forwarded-proto satisfies no policy and no route", async () => {
+    const allow = [{ when: [{ key: "request.headers[x-forwarded-proto]", values: ["https"] }] }];
+    const route = { match: [{ headers: { "x-forwarded-proto": { exact: "https" } } }] };
+    for (const [settings, status] of [
+      [{ allow }, 403],
+      [{ allow: [{}], route }, 404],
+    ] as const) {
+      const mesh = new LoginMesh(signer, settings);
+      expect((await mesh.request("x-forwarded-proto: https\r\n")).status).toBe(status);
+    }
+  });
+
   test("the route's header changes read and replace the provider's and the claims' headers", async () => {
     const request = {
       set: { "x-mail": "%REQ(x-auth-mail)%", "x-name": "%REQ(x-user)%", "x-role": "route" },
