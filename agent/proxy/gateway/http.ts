@@ -82,11 +82,12 @@ export class GatewayHandler implements RequestHandler {
   #useListener(listener: GatewayListener | undefined): void {
     this.#listener = listener;
     const inbound = listener && inboundOf(listener);
-    this.#filters = inbound && new FilterManager(this.#proxy, inbound, this.#caller);
+    const filters = inbound && new FilterManager(this.#proxy, inbound, this.#caller);
+    this.#filters = filters;
     const serves = listener?.serves;
     this.#routing =
-      listener !== undefined && serves?.is === "http"
-        ? new GatewayRouting(this.#proxy, listener, serves, this.#caller, this.#isHttp2)
+      listener !== undefined && filters !== undefined && serves?.is === "http"
+        ? new GatewayRouting(this.#proxy, listener, serves, filters, this.#isHttp2)
         : undefined;
     if (listener !== undefined)
       this.#families = new OutboundFamilies(this.#proxy, listener.client.party);
@@ -257,6 +258,7 @@ const HTTPS: HttpRoute = {
 class GatewayRouting extends RouteSteps {
   readonly request: RequestView;
   readonly #caller: Caller;
+  readonly #filters: FilterManager;
   readonly #hosts: ReturnType<typeof virtualHostsOf>;
   readonly #listener: GatewayListener;
   /** True if another server on the port accepts clients differently from this one. */
@@ -266,12 +268,13 @@ class GatewayRouting extends RouteSteps {
     proxy: ProxyContext,
     listener: GatewayListener,
     http: GatewayHttp,
-    caller: Caller,
+    filters: FilterManager,
     isHttp2: boolean,
   ) {
     super(proxy, listener.client, isHttp2);
     const port = listener.gateway.serves;
-    this.#caller = caller;
+    this.#caller = filters.caller;
+    this.#filters = filters;
     this.request = proxy.headView;
     this.#listener = listener;
     this.#hosts = virtualHostsOf(http);
@@ -286,6 +289,12 @@ class GatewayRouting extends RouteSteps {
   protected override clientOf(from: Stream): string {
     const address = this.#address;
     return address === from.peerAddress ? super.clientOf(from) : `${address}:0`;
+  }
+
+  protected override writtenFields(head: RequestHead): readonly HeaderField[] {
+    const isBehindProxies = this.#listener.gateway.at.trustedProxies !== undefined;
+    const fields = gatewayFields(head, this.#caller, isBehindProxies);
+    return fields.filter(([name]) => !this.#filters.overridden.includes(name));
   }
 
   /** The client's address, according to trusted proxies. */

@@ -15,6 +15,7 @@ import type {
   Destination,
   Fault,
   ForwardAction,
+  HeaderField,
   HttpRoute,
   MirrorPolicy,
   RolloutPart,
@@ -102,6 +103,11 @@ export abstract class RouteSteps {
     return `${peerAddress}:${peerPort}`;
   }
 
+  /** Returns the headers that will replace the head's when the request is forwarded. */
+  protected writtenFields(_head: RequestHead): readonly HeaderField[] {
+    return [];
+  }
+
   /** Applies fault injection. Returns a Pause if the abort is delayed. */
   #fault(route: HttpRoute, head: RequestHead, from: Stream): LocalReply | Pause | undefined {
     const { action, name } = route;
@@ -158,6 +164,7 @@ export abstract class RouteSteps {
   #sent(route: HttpRoute, head: RequestHead, from: Stream, plan?: ForwardPlan): RequestInfo {
     return {
       head,
+      written: this.writtenFields(head),
       peers: this.peersOf(from),
       client: this.clientOf(from),
       tls: from.tls,

@@ -23,10 +23,11 @@ type Resolve = (operator: Operator, fields: EditedFields) => string | undefined;
 /** A head with the edits so far applied. */
 class EditedFields {
   readonly head: Pick<Head, "joined">;
-  readonly #changed = new Map<string, string | undefined>();
+  readonly #changed: Map<string, string | undefined>;
 
-  constructor(head: Pick<Head, "joined">) {
+  constructor(head: Pick<Head, "joined">, written: readonly HeaderField[] = []) {
     this.head = head;
+    this.#changed = new Map(written);
   }
 
   get(name: string): string {
@@ -64,6 +65,8 @@ function fill(
 /** Properties of a request being forwarded. */
 export interface RequestInfo {
   readonly head: RequestHead;
+  /** Headers that the agent writes in place of the head's. */
+  readonly written?: readonly HeaderField[];
   readonly peers: Peers;
   /** `ADDRESS:PORT` of the original client. The port is 0 if a proxy reported the address. */
   readonly client: string;
@@ -80,7 +83,7 @@ export interface RequestInfo {
 export function fillPlan(plan: ForwardPlan, info: RequestInfo): ForwardPlan {
   const { formats } = plan;
   if (formats === undefined) return plan;
-  const fields = new EditedFields(info.head);
+  const fields = new EditedFields(info.head, info.written);
   const resolve: Resolve = (operator, seen) => requestValue(operator, info, seen);
   const request = formats.map((edit) => fields.edit(edit, resolve));
   const responseEdits = plan.responseEdits.map((edit) => fillEarly(edit, info, fields));
@@ -103,7 +106,7 @@ export function fillReply(
 ): readonly HeaderEdit[] {
   if (edit.isFormat !== true) return [edit];
   const known = info();
-  const early = fillEarly(edit, known, new EditedFields(known.head));
+  const early = fillEarly(edit, known, new EditedFields(known.head, known.written));
   const response = { status, flags: "-", details: "direct_response", afterMs: 0, attempts: 0 };
   return finishEdits([early], { ...response, upstream: undefined });
 }

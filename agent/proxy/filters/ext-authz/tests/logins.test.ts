@@ -143,6 +143,22 @@ describe("at a gateway", () => {
     }
   });
 
+  test("the route's operators read the forwarding headers that the app gets", async () => {
+    const set = { "x-seen": "%REQ(x-forwarded-proto)% %REQ(x-forwarded-for)%" };
+    const route = { headers: { request: { set }, response: { set } } };
+    const mesh = new LoginMesh(signer, { allow: [{}], route });
+    const forged = "x-forwarded-for: 10.9.9.9\r\nx-forwarded-proto: https\r\n";
+    for (const [sent, returned, seen] of [
+      ["", "", "http 198.51.100.7"],
+      [forged, "", "http 10.9.9.9,198.51.100.7"],
+      [forged, "x-forwarded-for: 10.1.1.1\r\n", "http 10.1.1.1"],
+    ] as const) {
+      mesh.checkResponse = allows(returned);
+      const { app, response } = await mesh.request(sent);
+      expect(valuesIn(app + response, "x-seen")).toEqual([seen, seen]);
+    }
+  });
+
   test("a client's x-forwarded-proto satisfies no policy and no route", async () => {
     const allow = [{ when: [{ key: "request.headers[x-forwarded-proto]", values: ["https"] }] }];
     const route = { match: [{ headers: { "x-forwarded-proto": { exact: "https" } } }] };
