@@ -98,7 +98,7 @@ describe.each(["gateway", "app"] as const)("with the policies at the %s", (at) =
       ["http://shop/a?n=%25REQ(b)%25"],
       [client],
       ["blu"],
-      ["5% of %25REQ(b)%25"],
+      ["5% of %REQ(b)%"],
     ]);
     // An empty value leaves no room for the client's own.
     const forged =
