@@ -181,8 +181,10 @@ export class JwtAuthenticator {
 
   /** Removes tokens from the query, in place. Call it only once the request is admitted. */
   stripTokens(head: RequestHead, wallMs: number): void {
-    for (const { start, end } of this.#authenticator.paramsToCut(head, wallMs))
+    for (const { start, end } of this.#authenticator.paramsToCut(head, wallMs)) {
       cutQuery(head, head.queryStart + start, head.queryStart + end);
+      head.drop("x-envoy-original-path"); // an earlier hop's rewrite copied the query there
+    }
   }
 }
 

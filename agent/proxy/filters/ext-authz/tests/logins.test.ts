@@ -70,6 +70,13 @@ describe.each(["gateway", "app"] as const)("with the policies at the %s", (at) =
     expect(app).not.toContain(token);
   });
 
+  test("a token in the query does not reach the app in x-envoy-original-path", async () => {
+    const mesh = new LoginMesh(signer, { at, route: { rewrite: { uri: "/b" } } });
+    const token = await tokenOf("alice");
+    const { status, app } = await mesh.request("", `GET /a?access_token=${token}`);
+    expect([status, app.includes(token)]).toEqual([200, false]);
+  });
+
   test("a forged claim header reaches neither the CUSTOM rules, the provider nor the app", async () => {
     const custom = [{ when: [{ key: "request.headers[x-user]", notValues: ["root"] }] }];
     const mesh = new LoginMesh(signer, { at, jwtRule, custom, allow: [{}] });
