@@ -296,8 +296,11 @@ export class ClientView {
   #hidden: Set<number> | undefined;
   #hiddenCount = 0;
   readonly #clusters: (UpstreamCluster | undefined)[] = [];
-  /** The routes of a rule with several matches share their destinations, but not their plans. */
-  readonly #plans = new Map<HttpRoute, Map<Destination, ForwardPlan>>();
+  /**
+   * The routes of a rule with several matches share their destinations, but not their plans. Weak,
+   * because a request to a port that became opaque gets a route of its own.
+   */
+  readonly #plans = new WeakMap<HttpRoute, Map<Destination, ForwardPlan>>();
 
   constructor(mesh: MeshView, workload: number | undefined, clusterCache: ClusterCache) {
     const local = workload === undefined ? undefined : mesh.snapshot.workloads[workload];

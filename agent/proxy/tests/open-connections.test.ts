@@ -12,6 +12,7 @@ import {
 import { GET_FIELDS, Http2End } from "../../../test/support/http/http2-end.ts";
 import { DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
 import { MeshFixture, serverWith, workload } from "../../../test/support/mesh/mesh-fixture.ts";
+import { defaultHttpRoute } from "../../policy/default-route.ts";
 
 const sidecar = (hosts: string, mode: string): string => `
 apiVersion: networking.istio.io/v1
@@ -44,6 +45,19 @@ describe("a kept-alive HTTP connection of a local client", () => {
     mesh.apply(sidecar("~/*", "ALLOW_ANY"));
     expect(get(mesh, client)).toMatch(LAST);
     expect(isClosed(client)).toBe(true);
+  });
+
+  test("leaves no plan behind for the routes of its last requests", async () => {
+    const client = new DocumentMesh("").client.plane.view?.client(0);
+    const plans = Array.from({ length: 100 }, () => {
+      const route = defaultHttpRoute(0);
+      const [destination] = route.action.is === "forward" ? route.action.destinations : [];
+      return new WeakRef((destination && client?.plan(route, destination)) as object);
+    });
+    await new Promise(setImmediate); // a WeakRef holds its target until the task ends
+    Bun.gc(true);
+    expect(plans.filter((plan) => plan.deref() !== undefined).length).toBeLessThan(50);
+    expect(client?.workload).toBe(0);
   });
 
   test("gets GOAWAY with HTTP/2, and its stream in transit is served", () => {
