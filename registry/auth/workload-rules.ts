@@ -51,6 +51,8 @@ export function* workloadViolations(
   yield* metadataViolations(before, after);
   if (!isSame(namesOf(old), namesOf(now)))
     yield ["spec.services", "add or remove a service name, which resolves on every host"];
+  else if (!isSame(headlessOf(old), headlessOf(now)))
+    yield ["spec.services", "change `headless`, which adds or removes a name for each host"];
   if (!isSame(appPortsOf(old), appPortsOf(now)))
     yield ["spec.services", "add or remove a port of the host (targetPort)"];
   if (!isSame(old.probe, now.probe)) yield* probeViolations(now);
@@ -84,6 +86,9 @@ const isSame = (a: unknown, b: unknown): boolean => canonicalJson(a) === canonic
 
 const namesOf = ({ services = [] }: WorkloadSpec): string[] =>
   services.map(({ name }) => name).sort();
+
+const headlessOf = ({ services = [] }: WorkloadSpec): string[] =>
+  services.flatMap(({ name, headless }) => (headless === true ? name : [])).sort();
 
 function appPortsOf({ services = [] }: WorkloadSpec): string[] {
   const ports = services

@@ -22,7 +22,7 @@ destinationSubnets directResponse disableSpanReporting disabled distribute durat
 environment exact exec exportTo exposeHeaders expression externalTracesPerSecond
 failover failoverPriority failureThreshold fault filter filters
 fixedDelay forwardOriginalToken fraction from fromCookies fromHeaders fromParams gateways group grpc grpcStatus
-h2UpgradePolicy header headers host hostname hostnames hosts http http1MaxPendingRequests http2KeepAlive
+h2UpgradePolicy header headers headless host hostname hostnames hosts http http1MaxPendingRequests http2KeepAlive
 http2MaxRequests httpCookie httpGet httpHeaderName httpHeaders httpQueryParameterName httpStatus httpsRedirect identity
 idleTimeout ignoreUriCase inboundConnectionPool ingress initialDelaySeconds insecureSkipVerify interval ipBlocks issuer
 jwks jwksUri jwks_uri jwtRules key kind labels limits literal loadBalancer localityLbSetting maglev match matchLabels

@@ -336,6 +336,11 @@ test("a writer's routes, ports and labels are bounded, because every agent compi
   ]);
 });
 
+test("a writer cannot make a service headless, which adds a name for each host", () => {
+  const spec = `{${WEB}, services: [{name: web, headless: true, ports: [{port: 8080}]}]}`;
+  expect(refusedPaths(resource("Workload", spec, "shop/web"))).toEqual(["spec.services"]);
+});
+
 test("the regexes of a namespace are bounded by their compiled size", () => {
   const matches = Array(20).fill("{uri: {regex: 'a{1000}'}}").join(", ");
   const one = resource(
