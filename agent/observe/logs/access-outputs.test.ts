@@ -6,12 +6,12 @@ import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
 import { compileDocuments, DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
 import { serve } from "../../../test/support/mesh/external-service.ts";
 import { WITHOUT_TELEMETRY_FIELDS } from "../../../test/support/policy/older-capabilities.ts";
+import { keySetOf, Signer } from "../../../test/support/security/tokens.ts";
 import {
   sampling,
   TracedMesh,
   telemetryDocument,
 } from "../../../test/support/telemetry/traced-mesh.ts";
-import { keySetOf, Signer } from "../../../test/support/security/tokens.ts";
 import { readResources } from "../../api/read-yaml.ts";
 import { TAP_LEASE_MS, type Tap } from "../../api/session/taps.ts";
 import { compileCallFilter } from "../../api/telemetry/call-filter.ts";

@@ -187,8 +187,7 @@ export class HttpConnection
     this.#state = body.isDone ? "responding" : "body";
     const { start, droppedCount } = head; // a filter may move the head
     const decision = this.#decisionFor(head, exchange);
-    // The access log must not show a forged header that a filter has dropped.
-    if (head.bytes !== bytes || head.droppedCount !== droppedCount) exchange.entry?.begin(head);
+    exchange.entry?.update(head, bytes, droppedCount);
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
       exchange.trace = this.context.tracer?.begin(tracing, head, this.#activeMs - exchange.startMs);

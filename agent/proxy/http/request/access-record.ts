@@ -49,6 +49,14 @@ export class RequestEntry {
     this.response?.clear();
   }
 
+  /**
+   * Copies the head again if filters have moved it from `bytes` or dropped more fields, so that the
+   * log shows no forged header.
+   */
+  update(head: RequestHead, bytes: Uint8Array, droppedCount: number): void {
+    if (head.bytes !== bytes || head.droppedCount !== droppedCount) this.begin(head);
+  }
+
   /** Copies the bytes, because text would cost every request an allocation. */
   keepMadeId(id: Uint8Array | undefined): void {
     this.#hasMadeId = id !== undefined;
