@@ -17,6 +17,7 @@ import { callThrough, type RunningProxy, startAgent, startEnvoy } from "./outbou
 const CALLS = 20;
 const CLIENT_FAILURES = "Failures that a client can cause";
 const LOCAL_FAILURES = "consecutiveLocalOriginFailures";
+const REJECTIONS = "gRPC status in a 4xx response";
 const CLIENT_DEADLINE = "Client's deadline";
 
 const destinationRule = (policy: string): string => `
@@ -151,6 +152,11 @@ test(`${LOCAL_FAILURES}: only the agent ejects an endpoint that resets each conn
   expect(await failuresOf(yaml, HTTP_CALL, "reset")).toEqual({ ours: 4, envoy: CALLS / 2 });
 });
 
+test(`${REJECTIONS}: only Envoy ejects an endpoint that rejects a call`, async () => {
+  const failures = await failuresOf(ejecting(), grpcCall(), { ...grpcStatus(13), start: "415" });
+  expect(failures).toEqual({ ours: CALLS / 2, envoy: 2 });
+});
+
 test("a retry goes to the other endpoint", async () => {
   const yaml =
     destinationRule("loadBalancer: { simple: ROUND_ROBIN }") +
@@ -181,6 +187,12 @@ test("a generated affinity cookie has one value for each connection", async () =
 
 test("the page lists exactly the differences that the tests know", () => {
   expect(LISTED.toSorted()).toEqual(
-    [...Object.keys(PREDICATES), CLIENT_FAILURES, CLIENT_DEADLINE, LOCAL_FAILURES].sort(),
+    [
+      ...Object.keys(PREDICATES),
+      CLIENT_FAILURES,
+      CLIENT_DEADLINE,
+      LOCAL_FAILURES,
+      REJECTIONS,
+    ].sort(),
   );
 });

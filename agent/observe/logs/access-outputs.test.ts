@@ -6,6 +6,7 @@ import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
 import { compileDocuments, DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
 import { serve } from "../../../test/support/mesh/external-service.ts";
 import { WITHOUT_TELEMETRY_FIELDS } from "../../../test/support/policy/older-capabilities.ts";
+import { keySetOf, Signer } from "../../../test/support/security/tokens.ts";
 import {
   sampling,
   TracedMesh,
@@ -368,4 +369,24 @@ test("the error log has the normalised request line, with or without a Host", ()
     { method: "DELETE", path: "/b?c", authority: "server" },
     { method: "GET", path: "/old", authority: "" },
   ]);
+});
+
+test("a claim header is logged with the token's value, and never with the client's", async () => {
+  const signer = await Signer.make("ES256");
+  const outputClaimToHeaders = [{ header: "x-user", claim: "sub" }];
+  const jwtRules = [{ issuer: "id", jwks: keySetOf(signer), outputClaimToHeaders }];
+  const { mesh, request } =
+    logged(`${meshConfig({ ...STDOUT, accessLogFormat: "%REQ(x-user)% %RESPONSE_CODE%" })}---
+apiVersion: security.istio.io/v1
+kind: RequestAuthentication
+metadata: { name: users }
+spec: ${JSON.stringify({ jwtRules })}
+`);
+  const token = `authorization: Bearer ${await signer.sign({ iss: "id", sub: "alice" })}`;
+  expect(request("/", "x-user: root")).toBe("- 200\n");
+  expect(request("/", "x-user: root", "authorization: Bearer forged")).toBe("- 401\n");
+  request("/", token);
+  await mesh.server.tokensVerified();
+  mesh.clock.pass(100);
+  expect(request("/", "x-user: root", token)).toEndWith("alice 200\n");
 });

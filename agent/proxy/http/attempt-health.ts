@@ -11,6 +11,8 @@ import type { ForwardPlan } from "./request/traffic-plan.ts";
 const HTTP_STATUSES = [...GRPC_STATUSES.values()].map(({ http }) => http);
 const DEADLINE_EXCEEDED = "4";
 const UNIMPLEMENTED = "12";
+/** A route's timeout does not count if the client took more of it to send the request. */
+const SENDING_SHARE_MAX = 0.1;
 
 interface Request {
   readonly plan: ForwardPlan | undefined;
@@ -22,7 +24,11 @@ export class AttemptHealth {
   readonly #clock: { nowMs(): number };
   /** The gRPC method, or the route of another request. Undefined if no failure of this request needs evidence. */
   #method: string | undefined;
+  /** False if the cluster has no outlier detection. Such requests do not pay for the clock. */
+  #isTimed = false;
   #startMs = 0;
+  /** When the attempt began or got more of the request. Until then the endpoint waited for the client. */
+  #sentMs = 0;
 
   constructor(request: Request, clock: { nowMs(): number }) {
     this.#request = request;
@@ -31,36 +37,49 @@ export class AttemptHealth {
 
   begin(plan: ForwardPlan, head: RequestHead): void {
     this.#method = undefined;
-    if (plan.cluster?.view.outlier === undefined) return;
+    this.#isTimed = plan.cluster?.view.outlier !== undefined;
+    if (!this.#isTimed) return;
     if (this.#request.grpc.isGrpc) this.#method = head.path;
     else if (hasClientTimeout(plan)) this.#method = plan.name;
   }
 
   startAttempt(): void {
-    if (this.#method !== undefined) this.#startMs = this.#clock.nowMs();
+    if (this.#isTimed) this.#startMs = this.#clock.nowMs();
+    this.#sentMs = this.#startMs;
+  }
+
+  onRequestBytes(): void {
+    if (this.#isTimed) this.#sentMs = this.#clock.nowMs();
   }
 
   reportStatus(target: Target, status: number): void {
     const { plan, grpc } = this.#request;
     const cluster = plan?.cluster;
     if (cluster === undefined) return;
-    const equivalent = grpc.status === "" ? status : (HTTP_STATUSES[Number(grpc.status)] ?? status);
+    // gRPC servers reject malformed headers with 4xx and INTERNAL.
+    const hasOwnStatus = grpc.status === "" || (status >= 400 && status < 500);
+    const equivalent = hasOwnStatus ? status : (HTTP_STATUSES[Number(grpc.status)] ?? status);
     const verdict = verdictOf(equivalent, cluster.view.outlier?.errorCodes);
     if (this.#method === undefined) cluster.report(target, verdict);
     else if (verdict === "success") {
       const nowMs = this.#clock.nowMs();
-      cluster.successes.record(this.#method, target.endpoint.id, nowMs - this.#startMs, nowMs);
+      // A rejection does not show that the method exists, or how long it takes.
+      if (equivalent < 400)
+        cluster.successes.record(this.#method, target.endpoint.id, nowMs - this.#startMs, nowMs);
       cluster.report(target, verdict);
     } else if (grpc.status === DEADLINE_EXCEEDED || grpc.status === UNIMPLEMENTED)
-      this.#reportWithEvidence(target, verdict, grpc.timeoutMs);
+      this.#reportWithEvidence(target, verdict, grpc.timeoutMs - (this.#sentMs - this.#startMs));
     else cluster.report(target, verdict);
   }
 
   reportTimeout(target: Target, by: "route" | "client"): void {
     const { plan } = this.#request;
-    if (plan === undefined) return;
-    if (by === "route" && !hasClientTimeout(plan)) plan.cluster?.report(target, "no_answer");
-    else this.#reportWithEvidence(target, "no_answer", this.#clock.nowMs() - this.#startMs);
+    if (plan === undefined || !this.#isTimed) return;
+    const nowMs = this.#clock.nowMs();
+    if (by === "client" || hasClientTimeout(plan))
+      this.#reportWithEvidence(target, "no_answer", nowMs - this.#sentMs);
+    else if (this.#sentMs - this.#startMs <= SENDING_SHARE_MAX * (nowMs - this.#startMs))
+      plan.cluster?.report(target, "no_answer");
   }
 
   #reportWithEvidence(target: Target, verdict: Verdict, allowedMs: number): void {

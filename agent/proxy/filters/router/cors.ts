@@ -26,16 +26,16 @@ export function applyCors(
   const origin = head.joined("origin");
   if (origin === undefined || origin === "") return NOTHING;
   const isAllowed = origin.length <= ORIGIN_CHARS_MAX && allows(policy, origin);
-  const requestedMethod =
-    head.method === "OPTIONS" ? head.joined("access-control-request-method") : "";
-  const isPreflight = requestedMethod !== undefined && requestedMethod !== "";
+  const requestedMethod = head.joined("access-control-request-method") ?? "";
+  const isPreflight = head.method === "OPTIONS" && requestedMethod !== "";
   const { credentials, exposed } = policy;
   const known: HeaderField[] = [
     ...(isAllowed ? [["access-control-allow-origin", origin] as const] : []),
     ...(credentials ? [["access-control-allow-credentials", "true"] as const] : []),
   ];
+  const exposing = field("access-control-expose-headers", isAllowed ? exposed : "");
   if (!isPreflight || (!isAllowed && policy.forwardsUnmatched))
-    return isAllowed ? [...known, ...field("access-control-expose-headers", exposed)] : NOTHING;
+    return isAllowed ? [...known, ...exposing] : NOTHING;
   const headers = head.joined("access-control-request-headers") ?? "";
   return {
     is: "local_reply",
@@ -51,7 +51,7 @@ export function applyCors(
       ),
       ...field("access-control-allow-headers", policy.headers === "*" ? headers : policy.headers),
       ...field("access-control-max-age", policy.maxAge),
-      ...field("access-control-expose-headers", isAllowed ? exposed : ""),
+      ...exposing,
     ],
   };
 }

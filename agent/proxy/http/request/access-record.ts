@@ -53,6 +53,17 @@ export class RequestEntry {
     this.response?.clear();
   }
 
+  /**
+   * Copies the head again if filters have moved it from `bytes` or dropped more fields, so that the
+   * log shows no forged header.
+   */
+  update(head: RequestHead, bytes: Uint8Array, droppedCount: number): void {
+    if (head.bytes === bytes && head.droppedCount === droppedCount) return;
+    const { requestEndMs } = this;
+    this.begin(head);
+    this.requestEndMs = requestEndMs;
+  }
+
   /** Copies the bytes, because text would cost every request an allocation. */
   keepMadeId(id: Uint8Array | undefined): void {
     this.#hasMadeId = id !== undefined;

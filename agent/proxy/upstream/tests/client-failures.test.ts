@@ -34,9 +34,11 @@ spec: { hosts: [out.example], http: [{ ${route}, route: [{ destination: { host: 
       this.#mesh.fabric.host(ADDRESSES[endpoint] ?? "").listen(80, (stream) => {
         const end = new TextEnd().attach(stream);
         end.onText = () => {
-          const status = app(end.take(), endpoint);
-          const response = `HTTP/1.1 200 OK\r\ngrpc-status: ${status}\r\ncontent-length: 0\r\n\r\n`;
-          if (status !== undefined) this.#mesh.clock.after(APP_MS, () => end.send(response));
+          const request = end.take();
+          const status = app(request, endpoint);
+          const [http, ms] = request.includes("x-malformed") ? [400, 0] : [200, APP_MS];
+          const response = `HTTP/1.1 ${http} OK\r\ngrpc-status: ${status}\r\ncontent-length: 0\r\n\r\n`;
+          if (status !== undefined) this.#mesh.clock.after(ms, () => end.send(response));
         };
       });
   }
@@ -54,6 +56,19 @@ spec: { hosts: [out.example], http: [{ ${route}, route: [{ destination: { host: 
     }
     expect(this.#mesh.bugs).toEqual([]);
     return failed;
+  }
+
+  /** Sends a request whose body, the byte `!`, follows after `afterMs`. */
+  call(fields: string, afterMs = 0): void {
+    const client = this.#mesh.dial("out.example", 80);
+    client.send(
+      `POST /a.A/Get HTTP/1.1\r\nhost: out.example\r\ncontent-length: 1\r\n${fields}\r\n`,
+    );
+    if (afterMs > 0) this.#mesh.clock.pass(afterMs);
+    client.send("!");
+    this.#mesh.clock.pass(600);
+    client.stream?.reset();
+    this.#mesh.clock.pass(10);
   }
 
   get ejections(): number {
@@ -130,5 +145,35 @@ test("the timeout of a client's own route ejects an endpoint that hangs", () => 
 test("a client that withholds its request body ejects no endpoint", () => {
   const service = new TwoEndpoints(() => undefined, "timeout: 500ms");
   expect(service.failures("/", "content-length: 1\r\n")).toBe(20);
+  expect(service.ejections).toBe(0);
+});
+
+test.each([
+  ["the route's timeout", "timeout: 500ms", ""],
+  ["the timeout of a try", "retries: { attempts: 1, perTryTimeout: 500ms, retryOn: '409' }", ""],
+  ["its deadline", "retries: { attempts: 0 }", within(500)],
+])("a client that ends its body just before %s ejects no endpoint", (_, route, fields) => {
+  const service = new Service((request) => (request.endsWith("!") ? 0 : undefined), route);
+  for (let i = 0; i < 6; i++) {
+    service.call(fields);
+    service.call(fields, 480);
+  }
+  expect(service.ejections).toBe(0);
+});
+
+test.each([
+  ["a short deadline", 3, within(APP_MS - 10), 0],
+  ["an unknown method", 8, GRPC, 12],
+  // grpc-go responds with 400 and INTERNAL to a malformed grpc-timeout.
+  ["INTERNAL with status 400", 13, `${GRPC}x-malformed: 1\r\n`, 13],
+])("rejected calls, in turn with %s, eject no endpoint", (_, rejection, fields, status) => {
+  const service = new Service((request) => {
+    if (!request.endsWith("!")) return undefined;
+    return request.includes("x-rejected") ? rejection : status;
+  });
+  for (let i = 0; i < 6; i++) {
+    service.call(`${GRPC}x-malformed: 1\r\nx-rejected: 1\r\n`);
+    service.call(fields);
+  }
   expect(service.ejections).toBe(0);
 });

@@ -70,6 +70,13 @@ describe.each(["gateway", "app"] as const)("with the policies at the %s", (at) =
     expect(app).not.toContain(token);
   });
 
+  test("a token in the query does not reach the app in x-envoy-original-path", async () => {
+    const mesh = new LoginMesh(signer, { at, route: { rewrite: { uri: "/b" } } });
+    const token = await tokenOf("alice");
+    const { status, app } = await mesh.request("", `GET /a?access_token=${token}`);
+    expect([status, app.includes(token)]).toEqual([200, false]);
+  });
+
   test("a forged claim header reaches neither the CUSTOM rules, the provider nor the app", async () => {
     const custom = [{ when: [{ key: "request.headers[x-user]", notValues: ["root"] }] }];
     const mesh = new LoginMesh(signer, { at, jwtRule, custom, allow: [{}] });
@@ -98,7 +105,7 @@ describe.each(["gateway", "app"] as const)("with the policies at the %s", (at) =
       ["http://shop/a?n=%25REQ(b)%25"],
       [client],
       ["blu"],
-      ["5% of %25REQ(b)%25"],
+      ["5% of %REQ(b)%"],
     ]);
     // An empty value leaves no room for the client's own.
     const forged =
@@ -140,6 +147,34 @@ describe("at a gateway", () => {
     for (const head of [checks[0], app]) {
       expect(valuesIn(head, "x-forwarded-for")).toEqual(["10.9.9.9,198.51.100.7"]);
       expect(valuesIn(head, "x-forwarded-proto")).toEqual(["http"]);
+    }
+  });
+
+  test("the route's operators read the forwarding headers that the app gets", async () => {
+    const set = { "x-seen": "%REQ(x-forwarded-proto)% %REQ(x-forwarded-for)%" };
+    const route = { headers: { request: { set }, response: { set } } };
+    const mesh = new LoginMesh(signer, { allow: [{}], route });
+    const forged = "x-forwarded-for: 10.9.9.9\r\nx-forwarded-proto: https\r\n";
+    for (const [sent, returned, seen] of [
+      ["", "", "http 198.51.100.7"],
+      [forged, "", "http 10.9.9.9,198.51.100.7"],
+      [forged, "x-forwarded-for: 10.1.1.1\r\n", "http 10.1.1.1"],
+    ] as const) {
+      mesh.checkResponse = allows(returned);
+      const { app, response } = await mesh.request(sent);
+      expect(valuesIn(app + response, "x-seen")).toEqual([seen, seen]);
+    }
+  });
+
+  test("a client's x-forwarded-proto satisfies no policy and no route", async () => {
+    const allow = [{ when: [{ key: "request.headers[x-forwarded-proto]", values: ["https"] }] }];
+    const route = { match: [{ headers: { "x-forwarded-proto": { exact: "https" } } }] };
+    for (const [settings, status] of [
+      [{ allow }, 403],
+      [{ allow: [{}], route }, 404],
+    ] as const) {
+      const mesh = new LoginMesh(signer, settings);
+      expect((await mesh.request("x-forwarded-proto: https\r\n")).status).toBe(status);
     }
   });
 
