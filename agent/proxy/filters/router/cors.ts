@@ -28,14 +28,13 @@ export function applyCors(
   const isAllowed = origin.length <= ORIGIN_CHARS_MAX && allows(policy, origin);
   const requestedMethod = head.joined("access-control-request-method") ?? "";
   const isPreflight = head.method === "OPTIONS" && requestedMethod !== "";
-  const { credentials, exposed } = policy;
-  const known: HeaderField[] = [
-    ...(isAllowed ? [["access-control-allow-origin", origin] as const] : []),
-    ...(credentials ? [["access-control-allow-credentials", "true"] as const] : []),
+  const known = [
+    ...field("access-control-allow-origin", isAllowed ? origin : ""),
+    ...field("access-control-allow-credentials", policy.credentials ? "true" : ""),
   ];
-  const exposing = field("access-control-expose-headers", isAllowed ? exposed : "");
-  if (!isPreflight || (!isAllowed && policy.forwardsUnmatched))
-    return isAllowed ? [...known, ...exposing] : NOTHING;
+  const exposing = isAllowed ? field("access-control-expose-headers", policy.exposed) : [];
+  if (!isPreflight) return isAllowed ? [...known, ...exposing] : NOTHING;
+  if (!isAllowed && policy.forwardsUnmatched) return NOTHING;
   const headers = head.joined("access-control-request-headers") ?? "";
   return {
     is: "local_reply",
@@ -45,11 +44,8 @@ export function applyCors(
     body: "",
     fields: [
       ...known,
-      ...field(
-        "access-control-allow-methods",
-        policy.methods === "*" ? requestedMethod : policy.methods,
-      ),
-      ...field("access-control-allow-headers", policy.headers === "*" ? headers : policy.headers),
+      ...field("access-control-allow-methods", orRequested(policy.methods, requestedMethod)),
+      ...field("access-control-allow-headers", orRequested(policy.headers, headers)),
       ...field("access-control-max-age", policy.maxAge),
       ...exposing,
     ],
@@ -66,6 +62,9 @@ export function withCors(reply: LocalReply, policy: CorsPolicy, head: RequestHea
   const others = reply.fields.filter(([name]) => set.every(([one]) => one !== name));
   return { ...reply, fields: [...others, ...set] };
 }
+
+const orRequested = (allowed: string, requested: string): string =>
+  allowed === "*" ? requested : allowed;
 
 const field = (name: string, value: string): HeaderField[] => (value === "" ? [] : [[name, value]]);
 

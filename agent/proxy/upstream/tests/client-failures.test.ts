@@ -153,7 +153,7 @@ test.each([
   ["the timeout of a try", "retries: { attempts: 1, perTryTimeout: 500ms, retryOn: '409' }", ""],
   ["its deadline", "retries: { attempts: 0 }", within(500)],
 ])("a client that ends its body just before %s ejects no endpoint", (_, route, fields) => {
-  const service = new Service((request) => (request.endsWith("!") ? 0 : undefined), route);
+  const service = new TwoEndpoints((request) => (request.endsWith("!") ? 0 : undefined), route);
   for (let i = 0; i < 6; i++) {
     service.call(fields);
     service.call(fields, 480);
@@ -167,7 +167,7 @@ test.each([
   // grpc-go responds with 400 and INTERNAL to a malformed grpc-timeout.
   ["INTERNAL with status 400", 13, `${GRPC}x-malformed: 1\r\n`, 13],
 ])("rejected calls, in turn with %s, eject no endpoint", (_, rejection, fields, status) => {
-  const service = new Service((request) => {
+  const service = new TwoEndpoints((request) => {
     if (!request.endsWith("!")) return undefined;
     return request.includes("x-rejected") ? rejection : status;
   });
