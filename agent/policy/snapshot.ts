@@ -74,6 +74,8 @@ export interface SnapshotParts {
   /** Ports on which a service in some part may use HTTP, or uses TLS. */
   readonly httpPorts: readonly number[];
   readonly tlsPorts: readonly number[];
+  /** Set if a service in some part has Service.undeclaredPorts. */
+  readonly passesThrough?: true | undefined;
   /** A checksum of the names of all packed services. */
   readonly names: number;
   /** EndpointSlots.hostHealth of all packed endpoints. Not sent to data threads. */
@@ -97,6 +99,10 @@ export interface HostView extends SidecarScope {
 
 /** Packs an index into Snapshot.services and a port into one number. */
 export const hiddenKey = (service: number, port: number): number => service * 65_536 + port;
+
+/** True if any service, packed or not, has Service.undeclaredPorts. */
+export const passesThrough = ({ services, parts }: Snapshot): boolean =>
+  parts?.passesThrough ?? services.some(({ undeclaredPorts }) => undeclaredPorts !== undefined);
 
 export interface Service {
   /** Canonical host, `NAME.NAMESPACE.mesh`, or a ServiceEntry's host as written. */

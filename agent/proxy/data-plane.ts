@@ -416,14 +416,16 @@ export class DataPlane implements ProxyContext {
     { mesh, identity }: ClientView,
     original: OriginalDestination,
     from?: string,
+    isUdp = false,
   ): UpstreamCluster {
     const { address, port } = original;
     if (!isVirtual(address)) {
       const view = passThroughView(original);
       return this.clusters.get(identity, view.name, () => view);
     }
-    const to = { address, port, isFromHost: from !== undefined && mesh.isOwnAddress(from) };
-    return this.clusters.get(identity, `undeclared ${address} ${port} ${to.isFromHost}`, () =>
+    const isFromHost = from !== undefined && mesh.isOwnAddress(from);
+    const to = { address, port, isFromHost, isUdp };
+    return this.clusters.get(identity, `undeclared ${address} ${port} ${isFromHost} ${isUdp}`, () =>
       undeclaredPortView(mesh, identity, this.context.names, to),
     );
   }

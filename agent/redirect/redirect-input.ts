@@ -11,7 +11,7 @@ import type { SliceState } from "../os/host/slice.ts";
 import { addressesOf } from "../policy/clusters.ts";
 import type { LocalWorkload, ProcessSelector } from "../policy/local-workload.ts";
 import { cgroupsOf, containersOf } from "../policy/lookup/process-selectors.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { passesThrough, type Snapshot } from "../policy/snapshot.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import {
   type AddressPort,
@@ -160,6 +160,7 @@ export function redirectInputOf(
       vip4: VIP4_RANGE,
       vip6: VIP6_RANGE,
       endpoints: endpointPairsOf(snapshot, workloads),
+      ...(passesThrough(snapshot) ? { capturesVipDatagrams: true } : {}),
       portConflicts: (snapshot.host.portConflicts ?? []).map((listenAddress) => {
         const { address, port, isUdp } = parseListenAddress(listenAddress);
         return pairOf(address, port, isUdp);
@@ -197,8 +198,8 @@ export function endpointPairsOf(
       service.ports.map(({ port, protocol }) => pairOf(address, port, protocol === "udp")),
     ),
   );
-  // A virtual IP captures all TCP connections, but only declared UDP ports. The kernel rejects
-  // other datagrams immediately.
+  // A virtual IP captures all TCP connections, but only declared UDP ports. For the others, see
+  // RedirectInput.capturesVipDatagrams.
   const datagrams = snapshot.services.flatMap(({ vip4, vip6, ports }) =>
     ports
       .filter(({ protocol }) => protocol === "udp")

@@ -1,4 +1,4 @@
-// Wires a data thread's UDP proxying. Loaded when a snapshot first has a UDP port.
+// Wires a data thread's UDP proxying. lazy-datagrams.ts loads it on demand.
 import type { Log } from "../base/log.ts";
 import type { SessionRekey } from "../base/net/datagrams.ts";
 import type { Stream } from "../base/net/net.ts";
@@ -7,9 +7,7 @@ import type { Loop } from "../os/loop/loop.ts";
 import type { NamedDescriptor } from "../os/process/sd-notify.ts";
 import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import { AppDials } from "../os/tcp/transparent-dial.ts";
-import type { WorkloadListener } from "../os/thread-listeners.ts";
 import { OsDatagrams } from "../os/udp/datagram-network.ts";
-import { UdpListeners } from "../os/udp/udp-listeners.ts";
 import type { GatewayDatagrams } from "../policy/gateway-ports.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 import { UdpPlane } from "../proxy/udp/udp-plane.ts";
@@ -17,14 +15,9 @@ import { UdpGateways } from "./gateway/udp-gateways.ts";
 
 export interface ThreadDatagrams {
   acceptMesh(stream: Stream): void;
-  /**
-   * Call after DataPlane.swap(). `workloads` is undefined if no UDP port is declared any more.
-   * Throws CannotListen.
-   */
-  update(
-    workloads: readonly WorkloadListener[] | undefined,
-    gateways: readonly GatewayDatagrams[],
-  ): void;
+  readonly plane: Pick<UdpPlane, "takeOutbound" | "takePlain" | "takeContainer">;
+  /** Call after DataPlane.swap(). Throws CannotListen. */
+  update(gateways: readonly GatewayDatagrams[]): void;
   renewed(identities: ReadonlySet<string>): void;
   /** Offers keys from another thread to the sessions of this one. */
   rekey(rekey: SessionRekey): void;
@@ -59,12 +52,6 @@ export function startDatagrams(
     plane,
     new OsDatagrams(loop, new AppDials(loop, config.isRedirected)),
   );
-  const listeners = new UdpListeners(loop, store, config, {
-    takeOutbound: (datagram, listener, workload) => udp.takeOutbound(datagram, listener, workload),
-    takePlain: (datagram) => udp.takePlain(datagram),
-    takeContainer: (datagram) => udp.takeContainer(datagram),
-    bug: plane.deps.bug,
-  });
   const gateways = new UdpGateways({
     loop,
     store,
@@ -75,9 +62,9 @@ export function startDatagrams(
   });
   return {
     acceptMesh: (stream) => udp.acceptMesh(stream),
-    update(workloads, ports) {
+    plane: udp,
+    update(ports) {
       udp.swap();
-      listeners.update(config.isRedirected ? workloads : undefined);
       gateways.update(ports);
     },
     renewed: (identities) => udp.onCertificatesRenewed(identities),
@@ -86,14 +73,12 @@ export function startDatagrams(
     get accepted() {
       return udp.accepted;
     },
-    sockets: () => [...listeners.sockets, ...gateways.sockets],
+    sockets: () => gateways.sockets,
     handOver() {
-      listeners.close();
       gateways.handOver();
       udp.handOver();
     },
     close() {
-      listeners.close();
       gateways.close();
       udp.close();
     },

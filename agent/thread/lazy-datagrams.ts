@@ -1,5 +1,5 @@
 // Lazy wrapper: loads a data thread's UDP support (datagrams.ts) when a snapshot first has a UDP
-// port.
+// port, or at the first datagram to an undeclared port. Until then only the listeners exist.
 
 import { Lazy } from "../base/lazy.ts";
 import type { Log } from "../base/log.ts";
@@ -11,7 +11,8 @@ import type { NamedDescriptor } from "../os/process/sd-notify.ts";
 import { exportsKeys } from "../os/sys/runtime.ts";
 import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import type { WorkloadListener } from "../os/thread-listeners.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { UdpListeners } from "../os/udp/udp-listeners.ts";
+import { passesThrough, type Snapshot } from "../policy/snapshot.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 import type { DatagramDeps, ThreadDatagrams } from "./datagrams.ts";
 
@@ -21,6 +22,7 @@ export class LazyDatagrams {
   readonly #plane: DataPlane;
   readonly #fail: (error: unknown) => void;
   readonly #udp: Lazy<ThreadDatagrams>;
+  readonly #listeners: UdpListeners;
   readonly #log: Log;
   #isClosed = false;
   #hasWarned = false;
@@ -36,6 +38,16 @@ export class LazyDatagrams {
       const { startDatagrams } = await loop.waitFor(import("./datagrams.ts"));
       return startDatagrams(loop, store, config, plane, deps);
     });
+    const udp = this.#udp;
+    this.#listeners = new UdpListeners(loop, store, config, {
+      takeOutbound: (datagram, listener, workload) =>
+        udp.value?.plane.takeOutbound(datagram, listener, workload),
+      takePlain: (datagram) => udp.value?.plane.takePlain(datagram),
+      takeContainer: (datagram) => udp.value?.plane.takeContainer(datagram),
+      isReady: () => udp.value !== undefined,
+      load: (then) => void udp.load().then(then).catch(fail),
+      bug: plane.deps.bug,
+    });
     this.#store = store;
     this.#log = deps.log;
     this.#config = config;
@@ -47,13 +59,11 @@ export class LazyDatagrams {
   update(snapshot: Snapshot, workloads: readonly WorkloadListener[], onApplied: () => void): void {
     const { udpGateways = [] } = snapshot;
     const isDeclared = hasUdp(snapshot);
+    const { receivesDatagrams, isRedirected } = this.#config;
+    const listens = receivesDatagrams && isRedirected && (isDeclared || passesThrough(snapshot));
+    this.#listeners.update(listens ? workloads : undefined);
     const update = (): void => {
-      const { receivesDatagrams } = this.#config;
-      if (!this.#isClosed)
-        this.#udp.value?.update(
-          receivesDatagrams && isDeclared ? workloads : undefined,
-          receivesDatagrams ? udpGateways : [],
-        );
+      if (!this.#isClosed) this.#udp.value?.update(receivesDatagrams ? udpGateways : []);
       this.#store.retireRest("datagrams");
       onApplied();
     };
@@ -92,14 +102,16 @@ export class LazyDatagrams {
     return this.#udp.value?.accepted ?? 0;
   }
   sockets(): readonly NamedDescriptor[] {
-    return this.#udp.value?.sockets() ?? [];
+    return [...this.#listeners.sockets, ...(this.#udp.value?.sockets() ?? [])];
   }
   handOver(): void {
     this.#isClosed = true;
+    this.#listeners.close();
     this.#udp.value?.handOver();
   }
   close(): void {
     this.#isClosed = true;
+    this.#listeners.close();
     this.#udp.value?.close();
   }
 }

@@ -66,6 +66,18 @@ export interface DirectDatagram extends CapturedDatagram {
   replySender(): ReplySender;
 }
 
+/** Returns a datagram that stays valid after the callback that received it. */
+export function copyOf({
+  flowKey,
+  from,
+  to,
+  bytes,
+  start,
+  end,
+}: CapturedDatagram): CapturedDatagram {
+  return { flowKey, from, to, bytes: bytes.slice(start, end), start: 0, end: end - start };
+}
+
 /** Sends replies to the source of a datagram, from the datagram's original destination. */
 export interface ReplySender {
   /** Returns false if the kernel does not accept the datagram now. It is then lost. */
@@ -125,4 +137,6 @@ export interface DatagramNetwork {
   /** AES-128-GCM under a key of 16 bytes. */
   aead(key: Uint8Array): Aead;
   replySender(from: OriginalDestination, to: OriginalDestination): ReplySender;
+  /** Tells the local program at `client` that `port` is closed, by ICMP. It gets ECONNREFUSED. */
+  refuse(port: OriginalDestination, client: OriginalDestination): void;
 }

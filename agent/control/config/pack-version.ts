@@ -71,6 +71,7 @@ export function packVersion(input: PackInput): PackedVersion | undefined {
     names,
     httpPorts: facts("http ").map(Number),
     tlsPorts: facts("tls ").map(Number),
+    ...(facts("passes through").length > 0 ? { passesThrough: true } : {}),
     // Taking the slot keeps it assigned to its host.
     hostSlots: facts("host ").map((host) => [host, input.slots.take(`host|${host}`) ?? 0]),
   };
@@ -186,6 +187,7 @@ function tally(
 function factsOf({ services, endpoints, hides }: Part): string[] {
   const facts = hides.map(([viewer]) => `hides ${viewer}`);
   for (const { host } of endpoints) if (host !== undefined) facts.push(`host ${host}`);
+  if (services.some((one) => one.undeclaredPorts !== undefined)) facts.push("passes through");
   for (const { port, protocol, isTls } of services.flatMap(({ ports }) => ports)) {
     if (protocol !== "tcp") facts.push(`http ${port}`);
     if (isTls === true) facts.push(`tls ${port}`);

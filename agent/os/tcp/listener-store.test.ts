@@ -205,6 +205,8 @@ describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent socke
           received.resolve(Buffer.from(bytes.slice(start, end)).toString()),
         takePlain() {},
         takeContainer() {},
+        isReady: () => true,
+        load() {},
         bug: received.reject,
       },
     );

@@ -67,6 +67,10 @@ export class OsDatagrams implements DatagramNetwork {
   replySender(from: OriginalDestination, to: OriginalDestination): ReplySender {
     return this.#replies.replySender(from, to);
   }
+
+  refuse(port: OriginalDestination, client: OriginalDestination): void {
+    this.#replies.refuse(port, client);
+  }
 }
 
 function meshStream(stream: Stream): TlsStream {

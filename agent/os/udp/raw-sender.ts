@@ -21,6 +21,9 @@ import { setSendBuffer } from "./udp-socket.ts";
 
 const IPPROTO_RAW = 255;
 const IPPROTO_UDP = 17;
+const IPPROTO_ICMP = 1;
+const IPPROTO_ICMPV6 = 58;
+const ICMP_BYTES = 8;
 const IPV6_HDRINCL = 36;
 const IPV4_BYTES = 20;
 const IPV6_BYTES = 40;
@@ -39,7 +42,16 @@ export class RawSockets {
     this.#loop = loop;
   }
 
+  /** Sends "port unreachable" from `port`, for a datagram that `client` sent there. */
+  refuse(port: OriginalDestination, client: OriginalDestination): void {
+    this.#sender(port, client).sendPortUnreachable();
+  }
+
   replySender(from: OriginalDestination, to: OriginalDestination): ReplySender {
+    return this.#sender(from, to);
+  }
+
+  #sender(from: OriginalDestination, to: OriginalDestination): RawSender {
     const isIpv6 = to.address.includes(":");
     const fd = isIpv6 ? this.#forIpv6() : this.#forIpv4();
     return new RawSender(this.#loop, fd, from, to);
@@ -91,7 +103,7 @@ class RawSender implements ReplySender {
   }
 
   send(bytes: Uint8Array, start: number, end: number): boolean {
-    const { libc, arena } = this.#loop;
+    const { arena } = this.#loop;
     const head = this.#head.length;
     const datagramBytes = UDP_BYTES + end - start;
     const packetBytes = head + end - start;
@@ -105,7 +117,50 @@ class RawSender implements ReplySender {
       writeU16(to, PACKET_AT + 4, datagramBytes);
       this.#writeChecksum(datagramBytes);
     }
-    to.set(this.#to, TO_AT);
+    return this.#sendPacket(packetBytes);
+  }
+
+  /**
+   * RFC 792 and RFC 4443 3.1. It quotes the headers of an empty datagram in the opposite direction,
+   * by which the kernel finds the socket.
+   */
+  sendPortUnreachable(): void {
+    const { bytes } = this.#loop.arena;
+    const head = this.#head;
+    const ipBytes = head.length - UDP_BYTES;
+    const icmpAt = PACKET_AT + ipBytes;
+    const quoteAt = icmpAt + ICMP_BYTES;
+    const icmpBytes = ICMP_BYTES + head.length;
+    const swap = (at: number, count: number): void => {
+      bytes.set(head.subarray(at + count, at + 2 * count), quoteAt + at);
+      bytes.set(head.subarray(at, at + count), quoteAt + at + count);
+    };
+    bytes.set(head, PACKET_AT);
+    bytes.fill(0, icmpAt, quoteAt);
+    bytes.set(head, quoteAt);
+    swap(ipBytes, 2);
+    writeU16(bytes, quoteAt + ipBytes + 4, UDP_BYTES);
+    let sum = 0;
+    if (this.#isIpv6) {
+      swap(8, 16);
+      writeU16(bytes, quoteAt + 4, UDP_BYTES);
+      writeU16(bytes, PACKET_AT + 4, icmpBytes);
+      bytes[PACKET_AT + 6] = IPPROTO_ICMPV6;
+      bytes.set([1, 4], icmpAt);
+      sum = swapped(icmpBytes) + swapped(IPPROTO_ICMPV6) + sumOf(this.#halves, PACKET_AT + 8, 32);
+    } else {
+      swap(12, 4);
+      writeU16(bytes, quoteAt + 2, head.length);
+      bytes[PACKET_AT + 9] = IPPROTO_ICMP;
+      bytes.set([3, 3], icmpAt);
+    }
+    this.#halves[(icmpAt + 2) >> 1] = checksumOf(sum + sumOf(this.#halves, icmpAt, icmpBytes));
+    this.#sendPacket(ipBytes + icmpBytes);
+  }
+
+  #sendPacket(packetBytes: number): boolean {
+    const { libc, arena } = this.#loop;
+    arena.bytes.set(this.#to, TO_AT);
     const at = (offset: number): number => this.#loop.at(offset);
     return libc.sendto(this.#fd, at(PACKET_AT), packetBytes, 0, at(TO_AT), this.#to.length) >= 0;
   }
@@ -122,9 +177,15 @@ class RawSender implements ReplySender {
     let sum = swapped(datagramBytes) + swapped(IPPROTO_UDP);
     sum += sumOf(this.#halves, PACKET_AT + 8, 32);
     sum += sumOf(this.#halves, first, datagramBytes + (datagramBytes & 1));
-    while (sum > 0xffff) sum = (sum & 0xffff) + Math.floor(sum / 0x1_0000);
-    this.#halves[(first + 6) >> 1] = ~sum & 0xffff || 0xffff;
+    this.#halves[(first + 6) >> 1] = checksumOf(sum);
   }
+}
+
+/** RFC 1071. */
+function checksumOf(total: number): number {
+  let sum = total;
+  while (sum > 0xffff) sum = (sum & 0xffff) + Math.floor(sum / 0x1_0000);
+  return ~sum & 0xffff || 0xffff;
 }
 
 const swapped = (half: number): number => ((half & 255) << 8) | (half >> 8);

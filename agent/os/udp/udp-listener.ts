@@ -66,6 +66,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   #state: "reads" | "rests" | "closed" = "reads";
   #renewLockAtMs = 0;
   #awaitsLock = false;
+  #isPaused = false;
   readonly start = RECEIVE_AT;
   end = RECEIVE_AT;
 
@@ -123,10 +124,10 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   }
 
   onReady(): void {
-    if (this.#state !== "reads") return;
+    if (!this.#isReading) return;
     if (this.#loop.nowMs() >= this.#renewLockAtMs && !this.#tryLock()) return;
     for (let reads = 0; reads < READS_MAX; reads++) {
-      if (this.#state !== "reads") return;
+      if (!this.#isReading) return;
       const count = this.#receive();
       if (count < 0) {
         if (this.#loop.errno() === EAGAIN) return;
@@ -138,6 +139,19 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
       if (isPoisoned) this.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
     }
     this.#loop.again(this);
+  }
+
+  get #isReading(): boolean {
+    return this.#state === "reads" && !this.#isPaused;
+  }
+
+  /** Leaves datagrams in the kernel's queue until resume(). */
+  pause(): void {
+    this.#isPaused = true;
+  }
+  resume(): void {
+    this.#isPaused = false;
+    if (this.#state === "reads") this.#loop.again(this);
   }
 
   /** Any error but a conflict counts as success, because datagrams must flow without locks too. */

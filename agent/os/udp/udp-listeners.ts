@@ -1,8 +1,8 @@
 // The UDP listeners of one data thread, on the same ports as its TCP listeners. They are open only
-// while the configuration declares a UDP port, so other agents need no transparent sockets. Like
+// while the redirect captures datagrams, so other agents need no transparent sockets. Like
 // the TCP listeners they survive a restart (agent/os/tcp/listener-store.ts). Meanwhile datagrams
 // queue in them, up to WAITING_BYTES_MAX.
-import type { CapturedDatagram } from "../../base/net/datagrams.ts";
+import { type CapturedDatagram, copyOf } from "../../base/net/datagrams.ts";
 import type { Loop } from "../loop/loop.ts";
 import type { NamedDescriptor } from "../process/sd-notify.ts";
 import type { ListenerStore } from "../tcp/listener-store.ts";
@@ -17,6 +17,10 @@ export interface UdpAcceptors {
   takeOutbound(datagram: CapturedDatagram, listener: number, workload: number | undefined): void;
   takePlain(datagram: CapturedDatagram): void;
   takeContainer(datagram: CapturedDatagram): void;
+  /** False while the proxy's code is not loaded. */
+  isReady(): boolean;
+  /** Loads that code, and then calls `then`. */
+  load(then: () => void): void;
   /** Reports an internal error. That datagram is lost, and the listener continues. */
   bug(error: unknown): void;
 }
@@ -42,8 +46,8 @@ export class UdpListeners {
   }
 
   /**
-   * Opens new listeners and closes removed ones. Pass undefined if no UDP port is declared. Throws
-   * CannotListen.
+   * Opens new listeners and closes removed ones. Pass undefined if no datagrams are captured.
+   * Throws CannotListen.
    */
   update(workloads: readonly WorkloadListener[] | undefined): void {
     if (this.#isClosed) return;
@@ -69,7 +73,7 @@ export class UdpListeners {
 
   #open(port: number, workload: string): readonly UdpListener[] {
     const addresses = this.#ports.listensIpv6 ? ["127.0.0.1", "::1"] : ["127.0.0.1"];
-    const onDatagram = (datagram: CapturedDatagram): void => {
+    const take = (datagram: CapturedDatagram): void => {
       try {
         this.#dispatch(port, workload, datagram);
       } catch (error) {
@@ -80,9 +84,22 @@ export class UdpListeners {
     return addresses.flatMap((address) => {
       const own = this.#store.open(purpose, address, port, openTransparent);
       const fds = [own, ...this.#store.takeOthers(purpose, address, port)];
-      return fds.map(
-        (fd) => new UdpListener(this.#loop, fd, address.includes(":"), { onDatagram }),
-      );
+      return fds.map((fd) => {
+        const listener: UdpListener = new UdpListener(this.#loop, fd, address.includes(":"), {
+          onDatagram: (one) => (this.#to.isReady() ? take(one) : this.#takeLater(listener, take)),
+        });
+        return listener;
+      });
+    });
+  }
+
+  /** Keeps the listener's current datagram until the proxy is loaded. The kernel queues the rest. */
+  #takeLater(listener: UdpListener, take: (datagram: CapturedDatagram) => void): void {
+    const first = copyOf(listener);
+    listener.pause();
+    this.#to.load(() => {
+      if (listener.isOpen) take(first);
+      listener.resume();
     });
   }
 

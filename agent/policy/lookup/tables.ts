@@ -191,9 +191,9 @@ export class Tables {
   }
 
   /** Returns all candidates of endpointAt(), because several services may share an address. */
-  endpointsAt(address: string, port: number): readonly number[] {
+  endpointsAt(address: string, port: number, isUdp = false): readonly number[] {
     const there = [this.#endpointsAt(address, port) ?? []].flat();
-    return there.filter((index) => this.#withPort(index, port, false) !== undefined);
+    return there.filter((index) => this.#withPort(index, port, isUdp) !== undefined);
   }
 
   /** See ServiceNames. */

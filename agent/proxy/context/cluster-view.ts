@@ -25,6 +25,8 @@ interface Mesh {
   isOwnAddress(address: string): boolean;
   /** Returns the declared port of this host that the kernel would deliver to. */
   ownPortAt(destination: OriginalDestination, isUdp?: boolean): InboundAt | undefined;
+  /** Logs a warning, unless it was logged before. */
+  warnOnce(message: string, hint: string): void;
 }
 
 /** Dial settings common to all endpoints of a cluster. */
@@ -62,6 +64,7 @@ export function clusterView(
   const service = snapshot.services[cluster.service];
   const by = dialSettings(mesh, cluster, identity, variant);
   const { targets, names } = targetsOf(mesh, cluster, hostNames, by, part);
+  for (const { endpoint } of targets) warnOfPlaintext(mesh, cluster, endpoint);
   const caller = snapshot.workloads.find((one) => one.identity === identity);
   const groups = groupsFor(
     cluster,
@@ -94,6 +97,23 @@ export function clusterView(
     greetings: greeting && new UpstreamPreamble(greeting, hostAddress),
     differs: differsOf(cluster, (one) => remake({ variant: one })),
   };
+}
+
+/**
+ * Warns if a ServiceEntry's address is a workload of another host. It is dialled without mTLS,
+ * because an address or a DNS record must not decide who receives the client's identity (ADR 112).
+ */
+function warnOfPlaintext(mesh: Mesh, { service }: Cluster, endpoint: Endpoint): void {
+  const { snapshot, tables } = mesh;
+  if (endpoint.mesh !== undefined || endpoint.host !== undefined) return;
+  const at = meshEndpointAt(mesh, endpoint);
+  const cluster = snapshot.clusters[tables.clusterOfEndpoint(at ?? -1) ?? -1];
+  const [entry, own] = [snapshot.services[service], snapshot.services[cluster?.service ?? -1]];
+  if (entry === undefined || own === undefined || own === entry) return;
+  mesh.warnOnce(
+    `${entry.host} leads to ${endpoint.id}, a workload of ${own.host}, without mTLS: STRICT refuses these calls`,
+    `in its ServiceEntry, write resolution: DNS and endpoints: [{ address: ${own.host}, ports: { PORT_NAME: ${cluster?.port} } }]`,
+  );
 }
 
 /**
@@ -213,16 +233,15 @@ export function undeclaredPortView(
   undeclared: UndeclaredPort,
 ): ClusterView {
   const { tables, snapshot } = mesh;
-  const { address: vip, port, isFromHost } = undeclared;
+  const { address: vip, port, isFromHost, isUdp } = undeclared;
   const view = passThroughView(undeclared);
   const by = { identity, plain: {}, connectTimeoutMs: view.limits.connectTimeoutMs };
   const { addresses, names } = realAddressesOf(tables, hostNames, vip);
   const endpoints = addresses.flatMap((address) => {
-    const plain = unknownEndpointAt({ address, port });
-    if (mesh.ownPortAt(plain) !== undefined) return withLocalPolicy(mesh, plain, {}) ?? [];
+    const plain = { ...unknownEndpointAt({ address, port }), ...(isUdp ? { isUdp } : {}) };
+    if (mesh.ownPortAt(plain, isUdp) !== undefined) return withLocalPolicy(mesh, plain, {}) ?? [];
     if (mesh.isOwnAddress(address)) return isFromHost ? plain : [];
-    const known = tables.endpointsAt(address, port).map((at) => snapshot.endpoints[at]);
-    return { ...(known.find((one) => one?.mesh !== undefined) ?? plain), address };
+    return { ...(snapshot.endpoints[meshEndpointAt(mesh, plain) ?? -1] ?? plain), address };
   });
   const renew = (): ClusterView => undeclaredPortView(mesh, identity, hostNames, undeclared);
   return {
@@ -233,6 +252,14 @@ export function undeclaredPortView(
     groups: endpoints.map((_, at) => ({ priority: at, weight: 1, positions: [at] })),
     lookups: names.length === 0 ? undefined : { names, renew },
   };
+}
+
+/** Returns the index of a workload's endpoint with the same address, port and transport. */
+function meshEndpointAt(
+  { tables, snapshot }: Mesh,
+  { address, port, isUdp }: Endpoint,
+): number | undefined {
+  return tables.endpointsAt(address, port, isUdp).find((at) => snapshot.endpoints[at]?.mesh);
 }
 
 function dialSettings(

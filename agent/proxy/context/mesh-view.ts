@@ -51,6 +51,7 @@ export class ClusterCache {
   readonly #context: ThreadContext;
   readonly #entries = new Map<string, CacheEntry>();
   readonly #max: number;
+  readonly #warned = new Map<string, true>();
 
   constructor(context: ThreadContext, max = CLUSTERS_MAX) {
     this.#context = context;
@@ -67,6 +68,13 @@ export class ClusterCache {
 
   isLocalAddress(address: string): boolean {
     return this.#context.deps.isLocalAddress(address);
+  }
+
+  warnOnce(message: string, hint: string): void {
+    cached(this.#warned, message, () => {
+      this.#context.deps.log.warn(message, { hint });
+      return true;
+    });
   }
 
   /** Returns the cached cluster or creates it. `clusterKey` comes from clusterKeyOf(). */
@@ -198,6 +206,10 @@ export class MeshView {
     return (
       this.snapshot.host.addresses.includes(address) || this.#clusterCache.isLocalAddress(address)
     );
+  }
+
+  warnOnce(message: string, hint: string): void {
+    this.#clusterCache.warnOnce(message, hint);
   }
 
   /** True for a virtual IP that passes nothing through (Service.undeclaredPorts). */

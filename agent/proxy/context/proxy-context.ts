@@ -99,7 +99,12 @@ export interface ProxyContext {
    * Returns a plaintext cluster for an original destination that the mesh does not know. For a
    * virtual IP, see undeclaredPortView(); `from` is the client's address.
    */
-  passThrough(client: ClientView, original: OriginalDestination, from?: string): UpstreamCluster;
+  passThrough(
+    client: ClientView,
+    original: OriginalDestination,
+    from?: string,
+    isUdp?: boolean,
+  ): UpstreamCluster;
   /**
    * Like passThrough(), but with the name and limits of `cluster`. Returns undefined for virtual
    * IPs that lead nowhere, and for declared local ports, whose policies must not be bypassed.

@@ -21,11 +21,15 @@ export interface UdpPlan {
   readonly route?: string;
 }
 
-/** Returns undefined if the destination is not declared for UDP. */
+/**
+ * Returns undefined if the destination is neither declared for UDP nor passed through. `from` is the
+ * address of a program of this host, and undefined for a container.
+ */
 export function udpPlanFor(
   proxy: ProxyContext,
   client: ClientView,
   { address, port }: OriginalDestination,
+  from: string | undefined,
 ): UdpPlan | undefined {
   const { tables, snapshot } = client.mesh;
   const at = tables.udpServiceAt(address, port);
@@ -36,6 +40,8 @@ export function udpPlanFor(
     const cluster = client.cluster(tables.clusterFor(client.workload, servicePort));
     return cluster && { cluster, pinned: undefined };
   }
+  if (tables.passingServiceAt(address) !== undefined && client.outboundPolicy === "allow_any")
+    return { cluster: proxy.passThrough(client, { address, port }, from, true), pinned: undefined };
   const endpoint =
     tables.udpEndpointAt(address, port) ?? localEndpoint(proxy, client, address, port);
   const plan = endpoint === undefined ? undefined : endpointPlan(client, endpoint, address);

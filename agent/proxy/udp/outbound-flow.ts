@@ -33,6 +33,8 @@ export interface OutboundEnds {
   readonly id: number;
   readonly from: OriginalDestination;
   readonly original: OriginalDestination;
+  /** Set if the sender is a program of this host. A container could forge such an address. */
+  readonly hostAddress?: string | undefined;
   /** The share that the flow counts against. */
   readonly caller: Share;
   /** Set for a gateway's client. Absent if the sender is a local program. */
@@ -231,7 +233,7 @@ export class OutboundFlow implements Flow, SessionUser {
     if (this.#plain === undefined) {
       const opened = datagrams.connect(dialOpaque.address, dialOpaque.port, {
         onDatagram: (reply, from, to) => this.#runProtected(() => this.onReply(reply, from, to)),
-        onRefused: () => this.#drop("unreachable"),
+        onRefused: () => this.#refused(),
         onNotSent: (lost) => this.#drop("not_sent", lost),
       });
       if (typeof opened === "string") {
@@ -243,6 +245,13 @@ export class OutboundFlow implements Flow, SessionUser {
     }
     if (this.#plain.send(bytes, start, end)) this.#passed(end - start);
     else this.#drop("not_sent");
+  }
+
+  /** Without the mesh, the program would have received this ICMP error itself. */
+  #refused(): void {
+    this.#drop("unreachable");
+    const { original, from } = this.#ends;
+    if (this.#cluster.view.undeclared !== undefined) this.#udp.datagrams.refuse(original, from);
   }
 
   #runProtected(task: () => void): void {
@@ -278,10 +287,10 @@ export class OutboundFlow implements Flow, SessionUser {
     const { view } = this.#udp.proxy;
     if (view === undefined) return false;
     this.#client = view.clientOf(this.#client);
-    const { original, gatewayClient } = this.#ends;
+    const { original, gatewayClient, hostAddress } = this.#ends;
     const plan = gatewayClient
       ? gatewayClient.replan(this.#client, this.#cluster)
-      : udpPlanFor(this.#udp.proxy, this.#client, original);
+      : udpPlanFor(this.#udp.proxy, this.#client, original, hostAddress);
     if (plan === undefined) return false;
     this.#pinned = plan.pinned;
     this.#route = plan.route;

@@ -2,12 +2,14 @@
 // and the sessions of peers. It uses the same snapshot, clusters, policies and counters as
 // connections (data-plane.ts).
 import { FairSet } from "../../base/fair-set.ts";
-import type {
-  CapturedDatagram,
-  DatagramNetwork,
-  DirectDatagram,
-  SessionRekey,
+import {
+  type CapturedDatagram,
+  copyOf,
+  type DatagramNetwork,
+  type DirectDatagram,
+  type SessionRekey,
 } from "../../base/net/datagrams.ts";
+import { isVirtual } from "../../base/net/ip-text.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { callerOfProgram } from "../connection/callers.ts";
 import { byPeerAuthentication, deniedAt, violatesStrictMtls } from "../context/arrival.ts";
@@ -92,10 +94,15 @@ export class UdpPlane {
    * Handles a local program's datagram. `workload` is an index into snapshot.workloads, or
    * undefined for a process of no workload.
    */
-  takeOutbound(datagram: CapturedDatagram, listener: number, workload: number | undefined): void {
+  takeOutbound(
+    datagram: CapturedDatagram,
+    listener: number,
+    workload: number | undefined,
+    isContainer = false,
+  ): void {
     const table = this.#tableOf(listener);
     const key = datagram.flowKey;
-    const flow = table.get(key) ?? this.#newFlow(datagram, table, workload);
+    const flow = table.get(key) ?? this.#newFlow(datagram, table, workload, isContainer);
     flow?.take(datagram.bytes, datagram.start, datagram.end);
   }
 
@@ -111,6 +118,7 @@ export class UdpPlane {
     datagram: CapturedDatagram,
     table: FlowTable<string, OutboundFlow>,
     workload: number | undefined,
+    isContainer: boolean,
   ): OutboundFlow | undefined {
     const { from, to: original } = datagram;
     const { view } = this.#proxy;
@@ -118,16 +126,20 @@ export class UdpPlane {
     if (this.#proxy.isListener(original.port)) return this.#rejectDirectDatagram(datagram);
     const client = view.client(workload);
     const { identity } = client;
-    const plan = udpPlanFor(this.#proxy, client, original);
+    const hostAddress = isContainer ? undefined : from.address;
+    const plan = udpPlanFor(this.#proxy, client, original, hostAddress);
     const about = { destination: original, identity, address: from.address };
-    if (plan === undefined) return this.#refuse("not_declared", about);
+    if (plan === undefined) {
+      if (isVirtual(original.address)) this.#udp.datagrams.refuse(original, from);
+      return this.#refuse("not_declared", about);
+    }
     const caller = callerOfProgram(this.#proxy.context.shares, client);
     if (!claimFlow(this.#udp, caller, table)) return this.#refuse("connection_limit", about);
     if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, caller);
       return this.#refuse("overflow", about);
     }
-    const ends = { id: this.#sessions.newFlow(), from, original, caller };
+    const ends = { id: this.#sessions.newFlow(), from, original, caller, hostAddress };
     const flow = new OutboundFlow(this.#udp, this.#sessions, client, plan, ends);
     table.add(datagram.flowKey, flow);
     return flow;
@@ -150,15 +162,7 @@ export class UdpPlane {
     const { address } = datagram.from;
     if (view === undefined || containers.isKnown(view, address)) this.#takeContainer(datagram);
     else {
-      const { flowKey, from, to, bytes, start, end } = datagram;
-      const copy = {
-        flowKey,
-        from,
-        to,
-        bytes: bytes.slice(start, end),
-        start: 0,
-        end: end - start,
-      };
+      const copy = copyOf(datagram);
       containers.wait(address, () => this.#takeContainer(copy));
     }
   }
@@ -169,7 +173,7 @@ export class UdpPlane {
     if (view?.ownPortAt(datagram.to, true) === undefined) {
       // The address may belong to another container by now, which then uses another table.
       const { outboundPort = NO_WORKLOAD } = view?.snapshot.workloads[workload ?? -1] ?? {};
-      this.takeOutbound(datagram, outboundPort, workload);
+      this.takeOutbound(datagram, outboundPort, workload, true);
       return;
     }
     const { identity } = view.client(workload);

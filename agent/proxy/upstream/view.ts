@@ -25,6 +25,7 @@ interface Differs {
 export interface UndeclaredPort extends OriginalDestination {
   /** False for a container, which the host's firewall may keep from the host's own ports. */
   readonly isFromHost: boolean;
+  readonly isUdp: boolean;
 }
 
 export interface ClusterView {

@@ -6,7 +6,7 @@
 import { CONTAINER_MARK } from "../../os/sys/marks.ts";
 import { arrivalRules, markBypass, probeRules } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
-import { dnsPorts, local, rangesOf, udp } from "./parts.ts";
+import { dnsPorts, local, rangesOf, udp, vipDatagrams } from "./parts.ts";
 import type { Chain, Match, Rule, Verdict } from "./rules.ts";
 
 const isSupported = ({ backend, containerBridges }: RedirectInput): boolean =>
@@ -67,6 +67,7 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
       rules: [
         ...(withDns ? [names] : []),
         ...take(toOthers, "virtual IPs and mesh endpoints", { is: "in_set", set: "endpoints" }),
+        ...vipDatagrams(input).flatMap((to) => take(toOthers, "virtual IPs", to)),
         ...(apps.length > 0
           ? take(mark, "workloads of this host", { is: "to_ports", ports: apps }, local)
           : []),

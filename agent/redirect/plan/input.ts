@@ -81,6 +81,8 @@ export interface RedirectInput {
   readonly vip4: string;
   readonly vip6: string;
   readonly endpoints: readonly AddressPort[];
+  /** Datagrams to every port of the virtual IP ranges are redirected, not only to `endpoints`. */
+  readonly capturesVipDatagrams?: boolean | undefined;
   /** Addresses of this host at which another program listens on a workload's declared port. */
   readonly portConflicts?: readonly AddressPort[] | undefined;
   readonly hasIpv6: boolean;

@@ -93,3 +93,9 @@ export function skipPortConflicts(
     why: "another program",
   }));
 }
+
+/** Matches for each virtual IP range in which all datagrams are redirected. */
+export const vipDatagrams = (input: RedirectInput): Match[] =>
+  input.capturesVipDatagrams === true
+    ? [input.vip4, ...(input.hasIpv6 ? [input.vip6] : [])].map((cidr) => ({ is: "to", cidr }))
+    : [];

@@ -6,7 +6,7 @@
 //   containers      SYNs from this host's containers, to any mesh destination -> container listener
 //   dns             queries to this host's resolvers, while the agent's lease lasts -> a mark that routes them to this host
 //   dns_in          packets with that mark -> the agent's resolver
-//   udp_out         datagrams to declared UDP ports -> udp_owner
+//   udp_out         datagrams to declared UDP ports and virtual IPs -> udp_owner
 //   udp_owner       selects by owner, as above -> a mark that names the listener and routes them to this host
 //   udp_in          packets with such a mark -> the client's listener; other hosts' datagrams to a workload -> inbound listener
 //   udp_containers  containers' datagrams to declared UDP ports -> the container listener's mark, for udp_in
@@ -134,7 +134,9 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       ...planContainers(input, withDns),
       before(probeRefusals(input), withRefused(input, planIn(input), noteApps(input))),
       ...(withDns ? [planDns(input)] : []),
-      ...(withUdp ? planUdp(input, withDns) : []),
+      ...(withUdp || input.capturesVipDatagrams === true
+        ? planUdp(input, { withDns, withUdp })
+        : []),
       planCallers(input),
       planGuard(input, withDns),
       ...(input.guardsByIptables === true ? planRefusals(input, { withDns, withUdp }) : []),

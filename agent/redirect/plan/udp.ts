@@ -1,11 +1,22 @@
-// Plans the UDP redirect: local datagrams to declared UDP ports, and other hosts' datagrams to a
-// workload's port.
+// Plans the UDP redirect: local datagrams to declared UDP ports and virtual IPs, and other hosts'
+// datagrams to a workload's port.
 
 import { APP_MARK, SESSION_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
 import { fromContainers, planContainerDatagrams } from "./container-udp.ts";
 import type { RedirectInput } from "./input.ts";
-import { dnsPorts, exempt, local, ownerRules, rangesOf, skipPortConflicts, udp } from "./parts.ts";
+import {
+  dnsPorts,
+  exempt,
+  local,
+  ownerRules,
+  rangesOf,
+  skipPortConflicts,
+  udp,
+  vipDatagrams,
+} from "./parts.ts";
 import type { Chain, Match, PortRange, Rule, Verdict } from "./rules.ts";
+
+const redirected = { is: "marked", mark: UDP_MARK, mask: UDP_MASK } as const;
 
 export const udpPorts = (input: RedirectInput): PortRange[] =>
   rangesOf(input.workloads.flatMap((workload) => workload.udpPorts ?? []));
@@ -14,8 +25,14 @@ export const udpPorts = (input: RedirectInput): PortRange[] =>
  * Uses a mark and TPROXY rather than REDIRECT, so that no conntrack translation outlives the agent,
  * and the socket learns each datagram's original destination. The owner is known only on output,
  * and TPROXY works only on input, so the mark carries the owner across (ADR 25).
+ *
+ * `withUdp` is false if no UDP port is declared. Only virtual IPs are then redirected. They are
+ * routed to loopback, so datagrams to and from other hosts enter no chain.
  */
-export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
+export function planUdp(
+  input: RedirectInput,
+  { withDns, withUdp }: { readonly withDns: boolean; readonly withUdp: boolean },
+): Chain[] {
   const ports = udpPorts(input);
   const toUdpOwner = { is: "call", chain: "udp_owner" } as const;
   const rules: Rule[] = [
@@ -23,17 +40,20 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
     exempt(input),
     ...skipPortConflicts(input, "udp"),
   ];
-  if (withDns)
+  if (withDns && withUdp)
     rules.push({
       matches: [udp, dnsPorts, { is: "in_set", set: "dns" }],
       verdict: { is: "return" },
       why: "DNS: see chain dns",
     });
-  rules.push({
-    matches: [udp, { is: "in_set", set: "endpoints" }],
-    verdict: toUdpOwner,
-    why: "virtual IPs and mesh endpoints",
-  });
+  if (withUdp)
+    rules.push({
+      matches: [udp, { is: "in_set", set: "endpoints" }],
+      verdict: toUdpOwner,
+      why: "virtual IPs and mesh endpoints",
+    });
+  for (const to of vipDatagrams(input))
+    rules.push({ matches: [udp, to, { is: "asks" }], verdict: toUdpOwner, why: "virtual IPs" });
   const mark = (port: number): Verdict => ({ is: "mark", mark: UDP_MARK + port });
   // Setting a mark does not end the chain. The last matching rule wins, so the order is reversed.
   const owners: Rule[] = [
@@ -101,17 +121,20 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
       name: "udp_out",
       table: "mangle",
       isLate: true,
-      entry: { hook: "output", matches: [udp] },
+      entry: { hook: "output", matches: withUdp ? [udp] : [udp, { is: "out_loopback" }] },
       rules,
     },
     {
       name: "udp_in",
       table: "mangle",
-      entry: { hook: "prerouting", matches: [udp] },
+      entry: {
+        hook: "prerouting",
+        matches: withUdp || ofContainers.length > 0 ? [udp] : [udp, redirected],
+      },
       rules: arrivals,
     },
     ...planContainerDatagrams(input, withDns),
-    ...(ports.length > 0 && input.containerBridges.length > 0
+    ...(ports.length + vipDatagrams(input).length > 0 && input.containerBridges.length > 0
       ? planKeepDestination(input, ports)
       : []),
   ];
@@ -124,7 +147,10 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
 function planKeepDestination(input: RedirectInput, ports: readonly PortRange[]): Chain[] {
   const why = "published ports";
   const verdict = { is: "keep_destination" } as const;
-  const redirected = { is: "marked", mark: UDP_MARK, mask: UDP_MASK } as const;
+  const toApps: Match[][] = ports.length > 0 ? [[udp, { is: "to_ports", ports }, local]] : [];
+  const toVips = fromContainers(input).flatMap(({ matches }) =>
+    vipDatagrams(input).map((to) => [...matches, to]),
+  );
   return [
     {
       name: "udp_pin_dst_out",
@@ -138,7 +164,7 @@ function planKeepDestination(input: RedirectInput, ports: readonly PortRange[]):
       entry: { hook: "prerouting", matches: [udp, { is: "not_in_loopback" }] },
       rules: [
         ...skipPortConflicts(input, "udp"),
-        { matches: [udp, { is: "to_ports", ports }, local], verdict, why },
+        ...[...toApps, ...toVips].map((matches) => ({ matches, verdict, why })),
       ],
     },
   ];

@@ -3,6 +3,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { appendFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { addContainer, type Container } from "../support/container.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 import { ON_CONSUL, startConsul } from "../support/two-servers.ts";
@@ -31,6 +32,12 @@ metadata: { name: ${host}, namespace: ${namespace} }
 spec: { hosts: [${host}], ports: [{ number: ${PORT.declared}, name: http, protocol: HTTP }], ${rest} }
 `;
 const CONSUL = ON_CONSUL.at(-1);
+const REGISTRY_ONLY = `
+apiVersion: networking.istio.io/v1
+kind: Sidecar
+metadata: { name: default }
+spec: { outboundTrafficPolicy: { mode: REGISTRY_ONLY } }
+`;
 const STRICT = `
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
@@ -118,19 +125,16 @@ if (can)
       expect(mesh.log("agent-a")).toContain("PassthroughCluster|git.names.test:22");
     });
 
-    test("keeps a UDP port that the ServiceEntry declares, and refuses the others", async () => {
-      const query = async () => {
-        const command = ["dig", "-4", "+short", "+tries=1", "@dns.names.test", "example.org"];
-        return (await mesh.hosts.run("a", command, { uid: UID.client })).stdout.trim();
-      };
-      expect(await query()).toBe("192.0.2.53");
-      const tcpOnly = entry("dns.names.test");
-      await mesh.apply(tcpOnly);
-      expect(await query()).toContain("connection refused");
-      await mesh.apply(
-        tcpOnly.replace("ports: [", "ports: [{ number: 53, name: dns, protocol: UDP }, "),
-      );
-      expect(await query()).toBe("192.0.2.53");
+    test("logs what to write if a declared port leads to a workload, and that restores mTLS", async () => {
+      const target = `member.names.test:${BACKEND.http}/status/200`;
+      const declare = (rest?: string) =>
+        mesh.apply(entry("member.names.test", rest).replace(`${PORT.declared}`, `${BACKEND.http}`));
+      await declare();
+      expect(await get(target)).not.toBe("status 200");
+      const hint = /write resolution: DNS and (endpoints: .*? \}\])/.exec(mesh.log("agent-a"))?.[1];
+      expect(hint).toContain(".default.mesh");
+      await declare(`resolution: DNS, ${hint?.replace("PORT_NAME", "http")}`);
+      expect(await get(target)).toBe("status 200");
     });
 
     test("has no other ports if only the mesh knows it", async () => {
@@ -178,6 +182,8 @@ if (can)
         (await resolved("legacy.service.consul")).startsWith("240.240."),
       );
       expect(await getAll(Object.keys(expected))).toEqual(expected);
+      const query = ["dig", "-4", "+short", "@legacy.service.consul", "example.org"];
+      expect((await mesh.hosts.run("a", query, { uid: UID.client })).stdout).toBe("192.0.2.53\n");
       const until = (code: string) =>
         eventually(`status ${code}`, async () => (await mesh.curl(declared)).code === code);
       await consul("agent/service/maintenance/legacy?enable=true");
@@ -191,12 +197,7 @@ if (can)
     });
 
     test("loses its other ports under REGISTRY_ONLY, except those of a wildcard above it", async () => {
-      await mesh.apply(`
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: { name: default }
-spec: { outboundTrafficPolicy: { mode: REGISTRY_ONLY } }
----
+      await mesh.apply(`${REGISTRY_ONLY}---
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: { name: wildcard }
@@ -204,5 +205,125 @@ spec: { hosts: ["*.names.test"], ports: [{ number: 80, name: http, protocol: HTT
 `);
       expect(await get("telnet://git.names.test:22")).not.toBe("c");
       expect(await get("git.names.test")).toBe("c");
+    });
+  });
+
+/** Echo servers on every host. A Workload of b declares `guarded`. */
+const UDP = { echo: 7211, guarded: 7212, closed: 7213 } as const;
+const GUARDED = `---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: stats }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.datagrams} }
+  services: [{ name: stats, ports: [{ port: ${UDP.guarded}, protocol: UDP }] }]
+`;
+
+for (const backend of can ? ["nft", "iptables"] : [])
+  describe(`UDP to a name that the mesh answers for, with the ${backend} redirect`, () => {
+    let mesh: Mesh;
+    let box: Container;
+
+    beforeAll(async () => {
+      mesh = await Mesh.up([], ["--redirect", backend], [], undefined, async (hosts) => {
+        box = await addContainer(hosts, "a");
+        // Docker's DNAT rules match every local address, and so virtual IPs too.
+        await box.publishDatagrams(53);
+      });
+      await mesh.world.run((kit, zone) => {
+        for (const [name, addresses] of Object.entries(zone))
+          kit.names.set(name, { addresses, ttl: 60 });
+      }, ZONE);
+      for (const host of ["a", "b", "c"] as const)
+        await (await mesh.remote(host, 0)).run(async (kit, { echo, guarded }) => {
+          for (const port of [echo, guarded]) await kit.hearDatagrams(port);
+        }, UDP);
+    });
+    afterAll(async () => {
+      await box?.remove();
+      await mesh?.down();
+    });
+
+    const run = async (...command: readonly string[]): Promise<string> =>
+      (await mesh.hosts.run("a", command, { uid: UID.client })).stdout.trim();
+    const dig = (...args: readonly string[]) => run("dig", "+short", "+tries=1", ...args);
+    /** Sends 100 datagrams at once, and prints the number of replies, or the error. */
+    const client = (name: string, port: number, family = 4): string[] => [
+      "node",
+      "-e",
+      `const socket = require("dgram").createSocket("udp${family}");
+      let replies = 0;
+      const end = (text) => { console.log(String(text)); process.exit(); };
+      socket.on("error", ({ code }) => end(code)).on("message", () => ++replies === 100 && end(100));
+      socket.connect(${port}, "${name}", () => { for (let i = 0; i < 100; i++) socket.send("x"); });
+      socket.on("connect", () => setTimeout(() => end(replies), 2000));`,
+    ];
+    const echo = (name: string, port: number = UDP.echo, family = 4) =>
+      run(...client(`${name}.names.test`, port, family));
+    const refusal = (name: string, family: string, port: number) =>
+      dig(family, "-p", `${port}`, `@${name}`, "example.org");
+
+    test("reaches the undeclared ports of the real machine, and its closed ports refuse", async () => {
+      const check = async () => {
+        expect(await echo("git")).toBe("100");
+        expect(await echo("git", UDP.echo, 6)).toBe("100");
+        expect(await echo("self")).toBe("100");
+        expect(await dig("-4", "@dns.names.test", "example.org")).toBe("192.0.2.53");
+        for (const family of ["-4", "-6"])
+          expect(await refusal("git.names.test", family, UDP.closed)).toContain("refused");
+      };
+      await check();
+      await mesh.apply(
+        ["git", "dns", "self", "member"].map((name) => entry(`${name}.names.test`)).join(""),
+      );
+      expect(await dig("git.names.test")).toStartWith("240.240.");
+      expect(await dig("git.names.test", "AAAA")).toStartWith("2001:2:");
+      await check();
+      // An echo server of this host listens on all addresses, and must not reply.
+      expect(await refusal("web", "-4", UDP.echo)).toContain("refused");
+    });
+
+    if (backend === "nft")
+      test("passes a container's datagrams to other machines, but not to its host", async () => {
+        const from = async (name: string) =>
+          (await box.exec(...client(await dig(`${name}.names.test`), UDP.echo))).trim();
+        await eventually("the container gets replies", async () => (await from("git")) === "100");
+        expect(await from("self")).toBe("0");
+        const answer = await box.exec(
+          "dig",
+          "+short",
+          `@${await dig("dns.names.test")}`,
+          "example.org",
+        );
+        expect(answer.trim()).toBe("192.0.2.53");
+      });
+
+    test("keeps the policies of a workload's port", async () => {
+      await mesh.apply(`${STRICT}${GUARDED}`);
+      // A flow queues only 64 datagrams while its session is dialled.
+      expect(Number(await echo("member", UDP.guarded))).toBeGreaterThanOrEqual(64);
+      expect(await echo("git")).toBe("100");
+      await mesh.apply(`
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: nobody }
+spec: {}
+`);
+      expect(await echo("member", UDP.guarded)).toBe("0");
+    });
+
+    test("reaches only declared ports under REGISTRY_ONLY", async () => {
+      await mesh.apply(REGISTRY_ONLY);
+      expect(await refusal("dns.names.test", "-4", 53)).toContain("refused");
+      expect(await refusal("git.names.test", "-6", UDP.echo)).toContain("refused");
+      await mesh.apply(
+        entry("dns.names.test").replace(
+          "ports: [",
+          "ports: [{ number: 53, name: dns, protocol: UDP }, ",
+        ),
+      );
+      expect(await dig("-4", "@dns.names.test", "example.org")).toBe("192.0.2.53");
     });
   });

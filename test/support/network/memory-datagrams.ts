@@ -121,6 +121,8 @@ export class MemoryDatagrams implements DatagramNetwork {
     return new AesGcm(key);
   }
 
+  refuse(): void {}
+
   replySender(from: OriginalDestination): ReplySender {
     return {
       send: (bytes, start, end) => {
