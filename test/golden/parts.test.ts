@@ -19,7 +19,12 @@ import { startCompilerThread } from "../../agent/os/sys/thread.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import { changedParts, wholeSnapshot } from "../../agent/policy/lookup/snapshot-parts.ts";
 import { Tables } from "../../agent/policy/lookup/tables.ts";
-import { hiddenKey, type Snapshot, type SnapshotParts } from "../../agent/policy/snapshot.ts";
+import {
+  hiddenKey,
+  passesThrough,
+  type Snapshot,
+  type SnapshotParts,
+} from "../../agent/policy/snapshot.ts";
 import { TextPacker, unpack } from "../../agent/policy/text-packer.ts";
 import { namesOf } from "../../agent/proxy/dns/server.ts";
 import { endpointPairsOf } from "../../agent/redirect/redirect-input.ts";
@@ -110,7 +115,7 @@ function contentOf(given: Snapshot): unknown {
   const snapshot = wholeSnapshot(given);
   const { services, clusters, endpoints, ...head } = snapshot;
   const sorted = [...services].sort((a, b) => (a.host < b.host ? -1 : 1));
-  return meaning(snapshot, [head, sorted, clusters.length, endpoints.length]);
+  return meaning(snapshot, [head, sorted, clusters.length, endpoints.length, passesThrough(given)]);
 }
 
 /**
