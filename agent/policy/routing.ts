@@ -151,10 +151,17 @@ export interface RetryPolicy {
   /** Retries after the first try. */
   readonly attempts: number;
   readonly perTryTimeoutMs: number | undefined;
+  /** The per-try timeout ends with the response's last byte. Absent: with its head. */
+  readonly perTryCoversBody?: true | undefined;
   readonly on: readonly RetryCondition[];
   /** From `retriable-status-codes` and bare numbers in retryOn. */
   readonly statusCodes: readonly number[];
   readonly backoffBaseMs: number;
+  /**
+   * Also retries the 503 of a destination's agent whose app refused or reset the connection. Absent:
+   * that is a status like any other, as between Istio's sidecars.
+   */
+  readonly retriesAppFailures?: true | undefined;
   /** A retry may go to an endpoint that already failed. */
   readonly mayRepeat?: true | undefined;
   /** Retries go to more distant localities if the near endpoints keep failing. */

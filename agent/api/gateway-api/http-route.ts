@@ -96,7 +96,9 @@ const timeouts = fields({
     .describe("Timeout for the whole request, including retries. `0s` (default) disables it."),
   backendRequest: durationOrZero
     .optional()
-    .describe("Timeout for each attempt. `0s` (default) disables it."),
+    .describe(
+      "Timeout for each attempt, until its response is complete. `0s` (default) disables it.",
+    ),
 }).check(
   across(({ request = "0s", backendRequest = "0s" }, report) => {
     const [whole, each] = [request, backendRequest].map((text) => {
@@ -117,7 +119,7 @@ const retry = fields({
   backoff: duration
     .optional()
     .describe(
-      "Base interval of the exponential backoff with jitter between attempts. Default 25ms.",
+      "Minimum wait before a retry. The wait has jitter, and doubles with each retry up to 20 times this value. Default 12.5ms.",
     ),
 });
 
@@ -177,7 +179,7 @@ const rule = fields(
     retry: retry
       .optional()
       .describe(
-        "Retry policy. Default: two retries, only for requests that cannot have reached an app.",
+        "Retries a request of any method after a failed connect, a reset, an expired `timeouts.backendRequest` or one of `codes`. Default: two retries, only for requests that cannot have reached an app.",
       ),
   },
   {

@@ -92,6 +92,10 @@ export interface Stream {
   markUnprocessed?(): void;
   /** On a dialled MuxStream: the peer has made one of these two reports. */
   readonly isUnprocessed?: boolean;
+  /** On an accepted MuxStream: reports that the app closed without a response, before the 503. */
+  markAppReset?(): void;
+  /** On a dialled MuxStream: the peer has made that report. The stream is then retiring. */
+  readonly isAppReset?: boolean;
   /**
    * On a stream dialled to an agent: sets `awaitsPong` until the peer's owner has read all bytes
    * written so far and is not paused. onWritable follows then.

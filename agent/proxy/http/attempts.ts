@@ -367,7 +367,10 @@ export class Attempts implements Waiter {
     if (this.#failOver()) return true;
     const retry = plan?.retry;
     if (retry === undefined) return false;
-    const isWanted = retriesStatus(retry, status) || retriesGrpcStatus(retry, grpc.status);
+    const isWanted =
+      retriesStatus(retry, status) ||
+      retriesGrpcStatus(retry, grpc.status) ||
+      (retry.retriesAppFailures === true && this.#hasAppFailed);
     if (!isWanted && status !== TOO_MANY) return false;
     const isLimited = this.#context.responseHead.find(LIMITED_FIELD) >= 0;
     if (isLimited ? !retry.on.includes("envoy-ratelimited") : !isWanted) return false;
@@ -376,6 +379,12 @@ export class Attempts implements Waiter {
     this.drop(isReusable && this.#exchange.isRequestSent);
     this.#backOff();
     return true;
+  }
+
+  /** True if the destination's agent reports that the response is its own, because its app failed. */
+  get #hasAppFailed(): boolean {
+    const stream = this.#upstream?.stream;
+    return stream?.isUnprocessed === true || stream?.isAppReset === true;
   }
 
   /**
@@ -399,10 +408,11 @@ export class Attempts implements Waiter {
     return true;
   }
 
-  /** Accepts this attempt's response and stops the per-try timeout. */
+  /** Accepts this attempt's response and stops the per-try timeout, unless it covers the body. */
   onResponse(status: number): void {
     this.#reportStatus(status);
-    this.#tryDueMs = NEVER;
+    if (this.#tryDueMs !== NEVER && this.#exchange.plan?.retry?.perTryCoversBody !== true)
+      this.#tryDueMs = NEVER;
   }
 
   // ---- failures and retries
@@ -428,18 +438,20 @@ export class Attempts implements Waiter {
     const wants = retry !== undefined && retriesFailure(retry, kind);
     if (wants && this.#mayRetry()) this.#backOff();
     else {
-      if (kind === "connect_failure" || kind === "refused") this.#reportUnprocessed();
+      this.#reportToPeer(kind);
       this.#exchange.fail(failure);
     }
   }
 
   /**
-   * Lets the client's agent try another endpoint. A gateway does not, because it has tried its
-   * endpoints itself.
+   * Lets the client's agent try again. A gateway does not, because it has tried its endpoints
+   * itself.
    */
-  #reportUnprocessed(): void {
+  #reportToPeer(kind: AttemptFailure): void {
     const { plan, connection } = this.#exchange;
-    if (plan?.cluster?.view.isLocalApp === true) connection.from.markUnprocessed?.();
+    if (plan?.cluster?.view.isLocalApp !== true) return;
+    if (kind === "connect_failure" || kind === "refused") connection.from.markUnprocessed?.();
+    else connection.from.markAppReset?.();
   }
 
   #mayRetry(): boolean {
@@ -462,7 +474,8 @@ export class Attempts implements Waiter {
   /** Handles a per-try timeout or the end of a backoff. */
   runDue(nowMs: number): void {
     if (nowMs >= this.#tryDueMs) {
-      this.#failed("per_try_timeout", FAILURES.per_try_timeout);
+      if (this.#exchange.state === "responding") this.#exchange.giveUp(FAILURES.per_try_timeout);
+      else this.#failed("per_try_timeout", FAILURES.per_try_timeout);
       return;
     }
     if (nowMs < this.#stepDueMs) return;

@@ -1,5 +1,6 @@
 // Two in-memory hosts, configured by YAML resources: `edge` serves Gateways, and `apps` runs the
 // apps behind it. Each app responds with its workload's name and the request that it received.
+// The query can make it fail: `status=N`, `delay=MS`, `reset`, or `stall` before the last byte.
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
@@ -68,23 +69,34 @@ export class GatewayMesh {
     apps: readonly string[] = ["web"],
     config: Partial<DataPlaneConfig> = {},
   ) {
-    this.mesh = new MeshFixture({ network: { latencyMs: 0 }, accessLog: "on", config });
+    this.mesh = new MeshFixture({
+      network: { latencyMs: 0 },
+      accessLog: "on",
+      config,
+      sharesConnections: true,
+    });
     const declared = apps.map((name, i) => appCalled(name).replace("PORT", String(8_080 + i)));
     this.use(`${GATEWAY_WORKLOAD}${declared.join("")}${yaml}`);
     for (const { name, ports } of this.#compile("apps").workloads)
-      for (const { appPort } of ports)
-        this.mesh.server.network.listen(appPort, (stream) => {
-          const end = new TextEnd().attach(stream);
-          end.onText = () => {
-            const text = end.take();
-            this.reached.push({ app: name, text });
-            const body = `${name}\n${text}`;
-            const status = /[?&]status=(\d+)/.exec(text)?.[1] ?? 200;
-            this.mesh.clock.after(Number(/[?&]delay=(\d+)/.exec(text)?.[1] ?? 0), () =>
-              end.send(`HTTP/1.1 ${status} OK\r\ncontent-length: ${body.length}\r\n\r\n${body}`),
-            );
-          };
-        });
+      for (const { appPort } of ports) this.listen(name, appPort);
+  }
+
+  /** Starts an app on host `apps`. */
+  listen(name: string, appPort: number): void {
+    this.mesh.server.network.listen(appPort, (stream) => {
+      const end = new TextEnd().attach(stream);
+      end.onText = () => {
+        const text = end.take();
+        this.reached.push({ app: name, text });
+        if (/[?&]reset\b/.test(text)) return stream.reset();
+        const body = `${name}\n${text}`;
+        const length = body.length + (/[?&]stall\b/.test(text) ? 1 : 0);
+        const status = /[?&]status=(\d+)/.exec(text)?.[1] ?? 200;
+        this.mesh.clock.after(Number(/[?&]delay=(\d+)/.exec(text)?.[1] ?? 0), () =>
+          end.send(`HTTP/1.1 ${status} OK\r\ncontent-length: ${length}\r\n\r\n${body}`),
+        );
+      };
+    });
   }
 
   /** Replaces all resources. */

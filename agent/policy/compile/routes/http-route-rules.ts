@@ -167,22 +167,33 @@ class RuleCompiler {
   }
 }
 
+/**
+ * GEP-1731: a `retry` stanza also retries connection errors, which Envoy's condition `reset` covers:
+ * a disconnect, a reset and an expired `backendRequest`. GEP-1742: that timeout lasts until the
+ * response is complete.
+ */
 function retryOf(
   spec: HttpRouteRuleSpec["retry"],
   perTryTimeoutMs: number | undefined,
 ): RetryPolicy | undefined {
-  if (spec === undefined)
-    return perTryTimeoutMs === undefined ? DEFAULT_RETRY : { ...DEFAULT_RETRY, perTryTimeoutMs };
+  const base: RetryPolicy =
+    perTryTimeoutMs === undefined
+      ? DEFAULT_RETRY
+      : { ...DEFAULT_RETRY, perTryTimeoutMs, perTryCoversBody: true };
+  if (spec === undefined) return base;
   const { attempts = DEFAULT_RETRY.attempts, codes: statusCodes = [], backoff } = spec;
   return {
+    ...base,
     attempts,
-    perTryTimeoutMs,
+    retriesAppFailures: true,
     statusCodes,
     on: [
       ...DEFAULT_RETRY.on,
+      "reset",
       ...(statusCodes.length > 0 ? ["retriable-status-codes" as const] : []),
     ],
-    backoffBaseMs: milliseconds(backoff, DEFAULT_RETRY.backoffBaseMs),
+    // `backoff` is a minimum, and jitter shortens a wait by up to half.
+    backoffBaseMs: 2 * milliseconds(backoff, 0) || DEFAULT_RETRY.backoffBaseMs,
   };
 }
 

@@ -11,6 +11,7 @@
 //   retire    open no more streams on this connection (stream 0); acknowledged by `retired`, after which none is opened
 //   link      version 2, from the accepting end: after the next 101 the stream is resumable (../tcp/resumable-stream.ts)
 //   unprocessed  from the accepting end: the current request has not reached the app; an error response or `reset` follows
+//   appReset  from the accepting end: the app closed without a response to the current request; an error response follows
 //   ping      from the dialling end, one at a time; `pong` follows once the stream's owner has read the data before it
 
 export const FRAME = {
@@ -25,6 +26,7 @@ export const FRAME = {
   unprocessed: 9,
   ping: 10,
   pong: 11,
+  appReset: 12,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 export const FRAME_HEADER_BYTES = 8;
@@ -68,6 +70,7 @@ export function readFrameHeader(bytes: Uint8Array, at: number, frame: Frame): bo
     case FRAME.reset:
     case FRAME.link:
     case FRAME.unprocessed:
+    case FRAME.appReset:
     case FRAME.ping:
     case FRAME.pong:
       return frame.length === 0 && frame.stream > 0;

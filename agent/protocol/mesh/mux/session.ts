@@ -399,7 +399,11 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   #mayPeerSend(kind: FrameKind): boolean {
     if (kind === FRAME.ping) return !this.#isDialled;
-    const isOfAcceptor = kind === FRAME.link || kind === FRAME.unprocessed || kind === FRAME.pong;
+    const isOfAcceptor =
+      kind === FRAME.link ||
+      kind === FRAME.unprocessed ||
+      kind === FRAME.appReset ||
+      kind === FRAME.pong;
     return this.#isDialled || !isOfAcceptor;
   }
 
@@ -411,6 +415,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     if (kind === FRAME.pong) return stream.ponged();
     if (kind === FRAME.link) stream.linkTarget = this.#target;
     else if (kind === FRAME.unprocessed) stream.isUnprocessed = true;
+    else if (kind === FRAME.appReset) stream.isAppReset = true;
     else stream.died({ is: "failed", code: "ECONNRESET" });
     return true;
   }

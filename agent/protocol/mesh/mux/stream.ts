@@ -55,6 +55,7 @@ export class MuxStream implements Stream {
   isSessionGone = false;
   linkTarget: MeshTarget | undefined;
   isUnprocessed = false;
+  isAppReset = false;
   awaitsPong = false;
   #owesPong = false;
   /** True while it is in the session's queue of blocked writers. */
@@ -71,7 +72,7 @@ export class MuxStream implements Stream {
     return this.#state === "open";
   }
   get isRetiring(): boolean {
-    return this.#session.retirement !== "none";
+    return this.#session.retirement !== "none" || this.isAppReset; // the mark must not apply to a later response
   }
   get peerExpiry(): Stream["peerExpiry"] {
     return this.#session.peerExpiry;
@@ -108,6 +109,10 @@ export class MuxStream implements Stream {
 
   markUnprocessed(): void {
     if (this.#state === "open") this.#session.sendFrame(FRAME.unprocessed, this.id);
+  }
+
+  markAppReset(): void {
+    if (this.#state === "open") this.#session.sendFrame(FRAME.appReset, this.id);
   }
 
   resetUnprocessed(): void {

@@ -10,6 +10,7 @@ import {
   rules,
   to,
 } from "../../../../test/support/gateway/gateway-api-yaml.ts";
+import { readAll } from "../../../../test/support/gateway/gateway-mesh.ts";
 
 test("HTTPRouteTimeoutRequest and HTTPRouteTimeoutBackendRequest; 0s disables the timeout", () => {
   const limited = (at: string, timeouts: string) =>
@@ -171,4 +172,77 @@ test("HTTPRouteRetry: only the listed statuses are retried, up to the given atte
   expect(tries("/0?status=500")).toBe(1);
   expect(tries("/other?status=500")).toBe(1);
   expect(tries("/slow?status=500")).toBe(1);
+});
+
+test("a retry stanza also retries a reset and an expired backendRequest, and no other rule does", () => {
+  const at = (prefix: string, more: string) => `matches: [{ ${path(prefix)} }], ${to("v1")}${more}`;
+  const SHORT = ", timeouts: { backendRequest: 100ms }";
+  const world = expectResponses(
+    gateway(HTTP) +
+      rules(
+        at("/retried", `${SHORT}, retry: { attempts: 2 }`),
+        at("/limited", ", timeouts: { request: 150ms, backendRequest: 100ms }, retry: {}"),
+        at("/plain", SHORT),
+      ),
+    [],
+  );
+  const outcome = (target: string): string => {
+    world.reached.length = 0;
+    const status = world.response(`POST ${target}; host: a`, 80, undefined, 5_000);
+    return `${status} after ${world.reached.length}`;
+  };
+  expect(outcome("/retried?delay=1000")).toBe("504 after 3");
+  expect(outcome("/limited?delay=1000")).toBe("504 after 2");
+  expect(outcome("/plain?delay=1000")).toBe("504 after 1");
+  expect(outcome("/plain?reset")).toBe("503 after 1");
+  expect(outcome("/retried?reset")).toBe("503 after 3");
+  // The app's own 503 is no reset, also directly after one.
+  expect(outcome("/plain?reset")).toBe("503 after 1");
+  expect(outcome("/retried?status=503")).toBe("503 after 1");
+});
+
+test("a retry stanza reaches the only endpoint's app if that starts listening during the backoff", () => {
+  const late = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: late }
+spec:
+  hosts: [apps]
+  serviceAccount: late
+  process: { user: late }
+  services: [{ name: late, ports: [{ port: 80, targetPort: 9000, protocol: HTTP }] }]
+---
+`;
+  const world = expectResponses(gateway(HTTP) + rules(`${to("late")}, retry: { backoff: 1s }`), []);
+  world.use([...world.resources, ...readAll(late)]);
+  world.mesh.clock.after(500, () => world.listen("late", 9_000));
+  expect(world.response("GET /; host: a", 80, undefined, 5_000)).toBe("200 late");
+});
+
+test("no retry starts before `backoff` has passed", () => {
+  const retry = "retry: { codes: [500], attempts: 1, backoff: 1s }";
+  const world = expectResponses(gateway(HTTP) + rules(`${to("v1")}, ${retry}`), []);
+  for (let i = 0; i < 10; i++) {
+    world.reached.length = 0;
+    world.response("GET /?status=500; host: a", 80, undefined, 999);
+    expect(world.reached).toHaveLength(1);
+    world.mesh.clock.pass(1_100);
+    expect(world.reached).toHaveLength(2);
+  }
+});
+
+test("backendRequest also ends a response whose body stalls, without a retry", () => {
+  const limits = "timeouts: { backendRequest: 500ms }, retry: {}";
+  const world = expectResponses(gateway(HTTP) + rules(`${to("v1")}, ${limits}`), []);
+  const [stalled, complete] = ["/?stall", "/"].map((target) => {
+    const client = world.dial(80);
+    client?.send(`GET ${target} HTTP/1.1\r\nhost: a\r\n\r\n`);
+    return client;
+  });
+  world.mesh.clock.pass(400);
+  expect([stalled?.text.slice(0, 12), stalled?.closed]).toEqual(["HTTP/1.1 200", undefined]);
+  world.mesh.clock.pass(1_000);
+  expect(stalled?.closed).toBeDefined();
+  expect(complete?.closed).toBeUndefined();
+  expect(world.reached).toHaveLength(2);
 });
