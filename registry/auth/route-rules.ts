@@ -184,10 +184,11 @@ export function* attachedRouteViolations(
 
 function parentProblem(ref: ParentRefSpec, own: NamespaceView): string | undefined {
   const { group = GATEWAY_API_GROUP, kind = "Gateway", namespace = own.name, name } = ref;
+  // For a Service of another namespace, agents apply the route only to the writer's own workloads.
   if (group === "" && kind === "Service")
-    return namespace === own.name && own.owns(name)
+    return own.namespaceOf(name, namespace) === namespace
       ? undefined
-      : `must name a Service that exists in namespace ${own.name}`;
+      : `must name a Service that exists in namespace ${namespace}`;
   if (group !== GATEWAY_API_GROUP || kind !== "Gateway") return "must name a Service or a Gateway";
   if (ref.sectionName !== undefined && own.hasListener(`${namespace}/${name}`, ref.sectionName))
     return undefined;

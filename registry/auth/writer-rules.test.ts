@@ -179,6 +179,16 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
   ],
   ...(["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute"] as const).flatMap((kind) => [
     [kind, route(OWN_PARENT)] as const,
+    [kind, route('{group: "", kind: Service, name: pay, namespace: bank}')] as const,
+    // These would be producer routes for the writer's own entry and service.
+    ...["api.example.com", "web.shop.mesh"].map(
+      (name) =>
+        [
+          kind,
+          route(`{group: "", kind: Service, name: ${name}, namespace: bank}`),
+          "spec.parentRefs[0]",
+        ] as const,
+    ),
     [kind, route('{group: "", kind: Service, name: pay.bank}'), "spec.parentRefs[0]"] as const,
     [
       kind,

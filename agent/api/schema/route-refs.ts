@@ -62,7 +62,7 @@ export const backend = {
   namespace: resourceName
     .optional()
     .describe(
-      "Default: the route's namespace. Another namespace must permit the reference with a ReferenceGrant.",
+      "Default: the route's namespace. Another namespace must permit the reference with a ReferenceGrant, unless the route's parent is a Service outside the route's namespace.",
     ),
   name: resourceName.describe("Name of the Service, or the host."),
   port: port.describe("Port of the service."),

@@ -180,7 +180,6 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
   const compiledServices = compileServices(services, namespaces, (service, port) =>
     portViews({
       service,
-      host: services[service]?.host ?? "",
       port,
       overriding,
       routes,
@@ -352,11 +351,10 @@ const NO_VIEW: PortView = { httpRoutes: [], tcpRoutes: [], cluster: -1 };
 
 /**
  * A namespace gets its own view only if its DestinationRules change a cluster that the port's
- * routes use, or if it sees different VirtualServices.
+ * routes use, or if it sees different VirtualServices or routes.
  */
 function portViews(args: {
   readonly service: number;
-  readonly host: string;
   readonly port: PortSource;
   readonly overriding: readonly string[];
   readonly routes: Routes;
@@ -369,7 +367,7 @@ function portViews(args: {
     const before = clusters.ownViews;
     const view = routes.compilePort(service, port, namespace);
     const differs =
-      clusters.ownViews > before || routes.differFor(namespace, COMMON_NAMESPACE, args.host);
+      clusters.ownViews > before || routes.differFor(namespace, COMMON_NAMESPACE, service);
     if (view !== undefined && differs) own.push([namespace, view]);
   }
   return { common, own };

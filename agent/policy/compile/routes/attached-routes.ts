@@ -1,6 +1,7 @@
 // Attaches Gateway API routes to listeners and Services, and determines their hosts. Warns about
 // references that attach to nothing.
 import { GATEWAY_API_GROUP, type ParentRefSpec } from "../../../api/schema/route-refs.ts";
+import { namespaceOf } from "../../match/exported.ts";
 import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
 import type { RouteKind } from "../inputs/reference-grants.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
@@ -30,6 +31,8 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     { readonly route: Route<Spec>; readonly to: ParentRefSpec }[]
   >();
   readonly #listeners = new Map<string, readonly Listener[]>();
+  /** For each namespace, the services of other namespaces to which its routes are attached. */
+  readonly #consumed = new Map<string, Set<number>>();
   readonly #deps: AttachedDeps;
 
   constructor(kind: RouteKind, routes: readonly Rule<Spec>[], deps: AttachedDeps) {
@@ -67,6 +70,13 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
       ({ to }) => isWanted(to.port, port.port) && isWanted(to.sectionName, port.name),
     );
     return [...new Set(found.map(({ route }) => route))];
+  }
+
+  /** True if the client's namespace has a consumer route for the service. Default: for any service. */
+  hasConsumerRoutes(client: string, service?: number): boolean {
+    const consumed = this.#consumed.get(namespaceOf(client));
+    if (consumed === undefined || service === undefined) return consumed !== undefined;
+    return consumed.has(this.#deps.services[service]?.within ?? service);
   }
 
   #attach(route: Route<Spec>, ref: ParentRefSpec, path: string): void {
@@ -155,9 +165,29 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
       problems.warn(route.title, `${path}.name`, `means ${title}: there is none`);
     else if (having.length === 0)
       problems.warn(route.title, path, `names a port that ${title} does not have`);
-    for (const index of having)
+    for (const index of having) {
       this.#byService.set(index, [...(this.#byService.get(index) ?? []), { route, to }]);
+      if (services[index]?.namespace === route.namespace) continue;
+      const consumed = this.#consumed.get(route.namespace) ?? new Set();
+      this.#consumed.set(route.namespace, consumed.add(index));
+    }
   }
+}
+
+/**
+ * Selects the routes of a service for one client (GEP-1294). Consumer routes, which are in the
+ * client's namespace, replace the producer routes in the service's namespace. Routes of a third
+ * namespace never apply.
+ */
+export function routesForClient<R extends { readonly namespace: string }>(
+  attached: readonly R[],
+  client: string,
+  { namespace: producer }: Pick<ServiceSource, "namespace">,
+): { readonly routes: readonly R[]; readonly isConsumer: boolean } {
+  const of = (wanted: string) => attached.filter(({ namespace }) => namespace === wanted);
+  const own = namespaceOf(client) === producer ? [] : of(namespaceOf(client));
+  const isConsumer = own.length > 0;
+  return { routes: isConsumer ? own : of(producer), isConsumer };
 }
 
 /** The group of XListenerSet, which became ListenerSet. */

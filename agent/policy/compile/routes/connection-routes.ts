@@ -16,6 +16,7 @@ import {
   EXACT,
   hostSpecificity,
   type Route,
+  routesForClient,
 } from "./attached-routes.ts";
 import { type BackendClient, Backends, type BackendsDeps } from "./backends.ts";
 import { byRank } from "./http-route-match.ts";
@@ -68,23 +69,27 @@ export class ConnectionRoutes {
   /** The routes for clients in the mesh. They come before the Service's default route. */
   ofService(
     index: number,
-    { namespace }: ServiceSource,
+    service: ServiceSource,
     port: { readonly port: number; readonly name: string },
     clientNamespace: string,
   ): { readonly tcp: TcpRoute[]; readonly tls: TcpRoute[] } {
-    const from = (route: ConnectionRoute): TcpMatch =>
-      route.namespace === namespace ? {} : { sourceNamespace: route.namespace };
-    const ownLast = (a: ConnectionRoute, b: ConnectionRoute) =>
-      Number(a.namespace === namespace) - Number(b.namespace === namespace);
-    const tcp = this.#tcp.ofService(index, port).sort(ownLast);
-    const tls = this.#tls.ofService(index, port).sort(ownLast);
-    return {
-      tcp: tcp.map((route) => this.#compile(route, from(route), { clientNamespace })),
-      tls: tls.map((route) => {
-        const serverNames = route.spec.hostnames ?? ["*"];
-        return this.#compile(route, { serverNames, ...from(route) }, { clientNamespace });
-      }),
+    const compiled = (
+      attached: readonly ConnectionRoute[],
+      matchOf: (route: ConnectionRoute) => TcpMatch,
+    ): TcpRoute[] => {
+      const { routes, isConsumer } = routesForClient(attached, clientNamespace, service);
+      return routes.map((one) => this.#compile(one, matchOf(one), { clientNamespace, isConsumer }));
     };
+    return {
+      tcp: compiled(this.#tcp.ofService(index, port), () => ({})),
+      tls: compiled(this.#tls.ofService(index, port), ({ spec }) => ({
+        serverNames: spec.hostnames ?? ["*"],
+      })),
+    };
+  }
+
+  hasConsumerRoutes(client: string, service?: number): boolean {
+    return [this.#tcp, this.#tls].some((one) => one.hasConsumerRoutes(client, service));
   }
 
   /** The share of an unresolved backend is rejected. */

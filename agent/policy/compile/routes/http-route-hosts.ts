@@ -1,6 +1,5 @@
 // Compiles HTTPRoutes and GRPCRoutes for each host of a gateway's listeners, and for Service ports.
 import type { HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
-import { defaultHttpRoute, NO_HEADERS } from "../../default-route.ts";
 import { wildcardMatches } from "../../match/hosts.ts";
 import type { HttpMatch, HttpRoute } from "../../routing.ts";
 import type { Sources } from "../inputs/sources.ts";
@@ -12,6 +11,7 @@ import {
   commonHosts,
   hostSpecificity,
   type Route,
+  routesForClient,
 } from "./attached-routes.ts";
 import { Backends, type BackendsDeps } from "./backends.ts";
 import { asHttpRoute } from "./grpc-routes.ts";
@@ -86,37 +86,29 @@ export class HttpRoutes {
   }
 
   /**
-   * The routes for clients in the mesh, or undefined if no HTTPRoute is attached to the port.
+   * The routes for a client in the mesh, or undefined if none of the port's routes applies to it.
    * `cluster` is the Service's own cluster.
    */
   ofService(
     index: number,
-    { namespace }: ServiceSource,
+    service: ServiceSource,
     port: PortSource,
     { clientNamespace, cluster }: { readonly clientNamespace: string; readonly cluster: number },
   ): HttpRoute[] | undefined {
-    const routes = this.#attached.flatMap((one) => one.ofService(index, port));
+    const attached = this.#attached.flatMap((one) => one.ofService(index, port));
+    if (attached.length === 0) return undefined;
+    const { routes, isConsumer } = routesForClient(attached, clientNamespace, service);
     if (routes.length === 0) return undefined;
     for (const route of routes) this.#deps.problems.work?.spendOn(route.spec);
-    const at = { port: port.port, clientNamespace, service: cluster };
-    const compiled = (some: readonly HttpRouteRule[]): HttpRoute[] =>
-      merged(
-        some.map((route) => ({ route, exactness: 0 })),
-        (one) => rankedRoutes(one, this.#backends, at),
-      );
-    const own = routes.filter((one) => one.namespace === namespace);
-    const others = [...new Set(routes.map((one) => one.namespace))].filter(
-      (one) => one !== namespace,
+    const at = { port: port.port, clientNamespace, isConsumer, service: cluster };
+    return merged(
+      routes.map((route) => ({ route, exactness: 0 })),
+      (one) => rankedRoutes(one, this.#backends, at),
     );
-    return [
-      ...others.flatMap((sourceNamespace) => [
-        ...compiled(routes.filter((one) => one.namespace === sourceNamespace)).map((route) =>
-          onlyFrom(sourceNamespace, route),
-        ),
-        onlyFrom(sourceNamespace, NOTHING_MATCHED),
-      ]),
-      ...(own.length === 0 ? [defaultHttpRoute(cluster)] : compiled(own)),
-    ];
+  }
+
+  hasConsumerRoutes(client: string, service?: number): boolean {
+    return this.#attached.some((one) => one.hasConsumerRoutes(client, service));
   }
 }
 
@@ -163,22 +155,3 @@ function nearest(hosts: readonly string[], name: string): string | undefined {
   const above = hosts.filter((host) => wildcardMatches(host, name));
   return above.reduce((best, host) => (host.length > best.length ? host : best), above[0] ?? "");
 }
-
-/**
- * A route in a different namespace from its Service applies only to clients in the route's
- * namespace.
- */
-const onlyFrom = (sourceNamespace: string, route: HttpRoute): HttpRoute => ({
-  ...route,
-  matches: (route.matches.length === 0 ? [{}] : route.matches).map((match) => ({
-    ...match,
-    sourceNamespace,
-  })),
-});
-
-const NOTHING_MATCHED: HttpRoute = {
-  name: "no-route",
-  matches: [],
-  headers: NO_HEADERS,
-  action: { is: "direct", status: 404, body: "no HTTPRoute rule matches this request" },
-};

@@ -224,10 +224,17 @@ export class Routes {
     return [];
   }
 
-  /** True if `exportTo` makes the rules differ between clients of the two namespaces. */
-  differFor(client: string, other: string, host?: string): boolean {
-    if (host === undefined)
+  /**
+   * True if `exportTo` or a consumer route gives `client` other rules than the namespace `other`,
+   * which has no routes. Without `service`, it checks all services.
+   */
+  differFor(client: string, other: string, service?: number): boolean {
+    const { httpRoutes, connectionRoutes, services } = this.#deps;
+    if (httpRoutes.hasConsumerRoutes(client, service)) return true;
+    if (connectionRoutes.hasConsumerRoutes(client, service)) return true;
+    if (service === undefined)
       return this.#rules.some((rule) => isVisible(rule, client) !== isVisible(rule, other));
+    const host = services[service]?.host ?? "";
     const [own, others] = [this.#rulesFor(host, client), this.#rulesFor(host, other)];
     return own.length !== others.length || own.some((rule, i) => rule !== others[i]);
   }

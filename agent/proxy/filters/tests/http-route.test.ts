@@ -326,6 +326,59 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
     ]);
   });
 
+  describe("a backend in another namespace without a ReferenceGrant", () => {
+    const PARENT = `{ ${SERVICE}, namespace: default }`;
+    const ofConsumer = (backend: string, parents = PARENT) =>
+      route(
+        `{ parentRefs: [${parents}], rules: [{ backendRefs: [{ name: ${backend}, namespace: default, port: 80 }] }] }`,
+        "name: own, namespace: consumer",
+      );
+
+    test("is allowed in a consumer route, which no third namespace uses", () => {
+      for (const backend of ["v1", "v2"]) {
+        const world = within(caller("third") + ofConsumer(backend), [
+          ["consumer", "GET /; host: v1", `200 ${backend}`],
+          ["default", "GET /; host: v1", "200 v1"],
+          ["third", "GET /; host: v1", "200 v1"],
+        ]);
+        expect(warningsOf(world)).toEqual([]);
+      }
+    });
+
+    test("is denied where the same route is attached to a Gateway", () => {
+      const open = gateway(HTTP.replace(" }", ", allowedRoutes: { namespaces: { from: All } } }"));
+      const both = ofConsumer("v2", `${PARENT}, { name: public, namespace: default }`);
+      const world = within(open + both, [["consumer", "GET /; host: v1", "200 v2"]]);
+      expect(world.response("GET /; host: a")).toBe("500");
+    });
+
+    test("is denied in a producer route, which other namespaces would follow with their identities", () => {
+      const backend = "backendRefs: [{ name: other, namespace: elsewhere, port: 80 }]";
+      within(OTHER + route(`{ parentRefs: [{ ${SERVICE} }], rules: [{ ${backend} }] }`), [
+        ["consumer", "GET /; host: v1", "500"],
+        ["default", "GET /; host: v1", "500"],
+      ]);
+    });
+
+    test("is denied if it is not exported to the consumer", () => {
+      const hidden = `
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: hidden }
+spec:
+  hosts: [hidden.example.com]
+  exportTo: ["."]
+  ports: [{ number: 80, name: http, protocol: HTTP }]
+  resolution: STATIC
+  endpoints: [{ address: 10.0.0.2, ports: { http: 8081 } }]
+---
+`;
+      const yaml = hidden + ofConsumer("hidden.example.com");
+      within(yaml, [["consumer", "GET /; host: v1", "500"]]);
+      within(yaml.replace('["."]', "[consumer]"), [["consumer", "GET /; host: v1", "200 v2"]]);
+    });
+  });
+
   test("MeshPorts: a route applies to its port only, and a missing port gives a warning", () => {
     const at = (selector: string) =>
       route(`{ parentRefs: [{ ${SERVICE}, ${selector} }], rules: [{ ${to("v2")} }] }`);

@@ -193,6 +193,8 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
     expect(reached(own)).toEqual(["two", "two"]);
     // The consumer's namespace has no Service `two`.
     expect(reached(ofConsumer(own))).toEqual(["one", "refused"]);
+    const theirs = own.replace("name: two", "name: two, namespace: default");
+    expect(reached(ofConsumer(theirs))).toEqual(["one", "two"]);
   });
 
   test("TLS within the mesh follows TLSRoutes by server name, and an unmatched name is refused", () => {
