@@ -63,6 +63,22 @@ export class OsNetwork implements Network {
     return stream;
   }
 
+  /** Extends `mesh`, a Network above this one, by TLS inside its streams (PlainTarget.via). */
+  withTlsInside(mesh: Network): Network {
+    return {
+      scratch: mesh.scratch,
+      dial: (target, handler) =>
+        target.is === "plain" && target.via !== undefined && target.tls !== undefined
+          ? this.#tlsOriginator.dialInside(
+              mesh,
+              target.via,
+              { ...target, tls: target.tls },
+              handler,
+            )
+          : mesh.dial(target, handler),
+    };
+  }
+
   #connect(target: PlainTarget): Result<number, string> {
     const { address, port, source, from, fromPort = 0, isPublished } = target;
     if (address.startsWith(UNIX)) return connectUnix(this.#loop, address.slice(UNIX.length));

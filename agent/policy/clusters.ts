@@ -63,12 +63,14 @@ export interface Cluster {
    * port's protocol.
    */
   readonly wireProtocol?: "http2" | "client" | undefined;
+  /** The backend of a GRPCRoute: every app receives HTTP/2, also one behind an agent. */
+  readonly isGrpc?: true | undefined;
   readonly http2?: Http2Options | undefined;
   readonly preamble?: Preamble | undefined;
   readonly limits: ClusterLimits;
   readonly outlier: OutlierPolicy | undefined;
   readonly slots: ClusterSlots;
-  /** TLS settings for endpoints without an agent. Absent: plaintext. */
+  /** TLS to the app. For an endpoint with a MeshRoute, it runs inside mesh mTLS. Absent: none. */
   readonly tls?: ClientTls | undefined;
 }
 

@@ -51,6 +51,8 @@ export interface HttpRoute {
   readonly headers: HeaderOps;
   /** Its requests are counted under this name. Absent: they are not counted separately. */
   readonly statPrefix?: string | undefined;
+  /** From a GRPCRoute: HTTP/2 clients are routed even on a port without a declared protocol. */
+  readonly isGrpc?: true | undefined;
 }
 
 export interface HeaderOps {

@@ -46,7 +46,7 @@ import { OpaqueStreams } from "../protocol/mesh/tcp/opaque-streams.ts";
 import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
 import { namesOf } from "../proxy/dns/server.ts";
-import { ALPN_HTTP } from "../proxy/upstream/mesh-alpn.ts";
+import { ALPN_HTTP, ALPN_HTTP2_APP } from "../proxy/upstream/mesh-alpn.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
 import { DemoPorts } from "./demo-ports.ts";
 import { startDns } from "./dns.ts";
@@ -124,7 +124,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     { network: crossNetwork, links: handover.links },
   );
   const streams = new MuxPool(
-    { alpn: ALPN_HTTP, sessionAlpn: MESH_ALPN_STREAMS },
+    { alpn: ALPN_HTTP, http2Alpn: ALPN_HTTP2_APP, sessionAlpn: MESH_ALPN_STREAMS },
     {
       network: opaque,
       timers: loop.wheel,
@@ -150,7 +150,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     count: (reason) => metrics.counter("ironmesh_http2_refused_total", { reason }).add(),
   });
   const tunnels = new HboneDialer(streams, http2);
-  const network = new AppConnections(tunnels, http2);
+  const network = new AppConnections(sockets.withTlsInside(tunnels), http2);
   const decisions = new DenialLog(newDenialLogConfig(), { wallMs: () => loop.wallMs(), log });
   const slots = new SharedSlots(config.slots, config.slotUsage);
   const plane = new DataPlane(

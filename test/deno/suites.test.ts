@@ -101,6 +101,10 @@ function underDeno(deno: string): void {
     ]);
   });
 
+  test("TLS to an app runs inside another stream", () => {
+    suites(["agent/os/tls/tunnel/tunnelled-tls.test.ts"]);
+  });
+
   test("no client can delay the handshakes of others", () => {
     // Deno finishes with the silent clients before the test stalls the thread.
     const behind =

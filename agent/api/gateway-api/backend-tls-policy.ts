@@ -107,6 +107,6 @@ export type BackendTlsPolicySpec = z.infer<typeof backendTlsPolicySpec>;
 export const backendTlsPolicySchema = {
   spec: backendTlsPolicySpec,
   description:
-    "Makes Gateway API Gateways use TLS to a backend service. Clients in the mesh and Istio's Gateways use DestinationRules instead. A DestinationRule with `tls` for the same service takes precedence.",
+    "Makes Gateway API Gateways use TLS to a backend service. If the backend has an agent, that TLS runs inside mesh mTLS, and the port must be declared as HTTPS, TLS or TCP, or have no protocol. Clients in the mesh and Istio's Gateways use DestinationRules instead. A DestinationRule with `tls` for the same service takes precedence, unless its mode is ISTIO_MUTUAL.",
   example: "backend-tls-policy.yaml",
 };

@@ -197,6 +197,11 @@ export interface Http2Options {
   readonly pingEveryMs?: number;
   /** Timeout for the reply to a ping. */
   readonly pongWithinMs?: number;
+  /**
+   * No request is sent before the server's SETTINGS. An app that reads HTTP/1.1 could otherwise
+   * take a request's body for further requests, which no policy has checked.
+   */
+  readonly awaitsSettings?: true;
 }
 
 /** TLS origination to a server that is not an agent. Files are PEM files on this host. */
@@ -257,6 +262,11 @@ export interface PlainTarget {
   readonly fallbackAddresses?: readonly string[] | undefined;
   /** TLS for the connection. Absent: plaintext. */
   readonly tls?: TlsOrigination | undefined;
+  /**
+   * For a connection with `tls` or `wireProtocol`: the opaque mesh stream that carries it to the
+   * app, instead of a TCP connection.
+   */
+  readonly via?: MeshTarget | undefined;
   /** For a connection with `tls` or `wireProtocol`: bytes sent first, before either starts. */
   readonly preamble?: Uint8Array | undefined;
   /** TCP keepalive. Absent: off. */

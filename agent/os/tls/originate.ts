@@ -1,12 +1,14 @@
-// TLS origination to servers that are not agents, as configured by a DestinationRule. Trusts the
-// host's CAs or a CA file, and presents a client certificate if the server wants one. Sends no data
-// before the server's certificate is verified, by its SANs only (RFC 9525).
+// TLS origination to servers that are not agents, as a DestinationRule or a BackendTLSPolicy
+// configures it. Trusts the host's CAs or a CA file, and presents a client certificate if the server
+// wants one. Sends no data before the server's certificate is verified, by its SANs only (RFC 9525).
 
 import type { Log } from "../../base/log.ts";
 import { ipFamily } from "../../base/net/ip-text.ts";
 import {
   type CloseReason,
   IGNORE,
+  type MeshTarget,
+  type Network,
   type PlainTarget,
   type Stream,
   type StreamHandler,
@@ -24,6 +26,7 @@ import { TlsFiles } from "./tls-files.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
 import { HANDLERS, type PeerCertificate, type RawSocket, TlsStream } from "./tls-stream.ts";
 import { type Trust, TrustWatcher } from "./trust/trust-watcher.ts";
+import { TunnelledTls } from "./tunnel/tunnelled-tls.ts";
 import type { ConnectOptions, TlsRuntime } from "./types.ts";
 
 /** A server that is dialled by TLS. */
@@ -53,6 +56,32 @@ export class TlsOriginator {
 
   dial(target: TlsOriginationTarget, handler: StreamHandler): Stream {
     const stream = new TlsStream(this.#loop, this.#view, handler, "external");
+    return this.#begin(stream, target, (context) => this.#connect(stream, target, context));
+  }
+
+  /** Like dial(), inside a stream to `via`, which `mesh` opens. */
+  dialInside(
+    mesh: Network,
+    via: MeshTarget,
+    target: TlsOriginationTarget,
+    handler: StreamHandler,
+  ): Stream {
+    const stream = new TunnelledTls(this.#loop, this.#view, handler);
+    return this.#begin(stream, target, (context) =>
+      stream.connect(
+        (own) => mesh.dial(via, own),
+        target.preamble,
+        (fd) => this.#secure(stream, target, context, { fd }),
+      ),
+    );
+  }
+
+  /** Calls `connect` when the handshake queue allows it, unless the stream is closed by then. */
+  #begin(
+    stream: TlsStream,
+    target: TlsOriginationTarget,
+    connect: (context: unknown) => void,
+  ): Stream {
     stream.peerAddress = target.address;
     stream.peerPort = target.port;
     const context = this.#files.contextOf(target.tls);
@@ -61,25 +90,26 @@ export class TlsOriginator {
       return stream;
     }
     this.#targets.set(stream, { ...target, trust: context.trust });
-    const begin = (): boolean => this.#connect(stream, target, context.secureContext);
+    const begin = (): boolean => {
+      if (stream.isGone) return false;
+      connect(context.secureContext);
+      return true;
+    };
     const caller = target.source ?? "";
     if (this.#handshakeQueue.request({ caller, handshakeSteps: 1, beginHandshake: begin })) begin();
     return stream;
   }
 
-  /** Returns false if the stream has been closed meanwhile. */
-  #connect(stream: TlsStream, target: TlsOriginationTarget, context: unknown): boolean {
-    if (stream.isGone) return false;
+  #connect(stream: TlsStream, target: TlsOriginationTarget, context: unknown): void {
     const { address, port, source, preamble } = target;
     const from = this.#sources.find(source, address);
     if (preamble !== undefined) {
       this.#sendPreamble(stream, target, context, { preamble, from });
-      return true;
+      return;
     }
     const fd = from && connectTcp(this.#loop, address, port, from);
     const to = fd?.ok === true ? { fd: fd.value } : { hostname: address, port };
     this.#secure(stream, target, context, to);
-    return true;
   }
 
   /** Sends `preamble` in plaintext, and then starts TLS. */

@@ -31,6 +31,8 @@ export interface ClientOptions {
   readonly windows?: Windows;
   /** Keepalive pings. If absent, none are sent. */
   readonly pings?: { readonly everyMs: number; readonly pongWithinMs: number } | undefined;
+  /** See Http2Options. */
+  readonly awaitsSettings?: true | undefined;
 }
 
 export interface ClientEvents {
@@ -47,16 +49,18 @@ export class ClientConnection extends Http2Connection {
   readonly #settings: Settings;
   readonly #all = new Set<VirtualConnection>();
   readonly #pings: ClientOptions["pings"];
+  #awaitsSettings: boolean;
   /** Timer for the next ping, or for its acknowledgement. */
   #pingTimer: Timer | undefined;
 
   constructor(
     deps: Http2Deps,
     events: ClientEvents,
-    { settings = SETTINGS, windows, pings }: ClientOptions = {},
+    { settings = SETTINGS, windows, pings, awaitsSettings }: ClientOptions = {},
   ) {
     super(deps, windows);
     this.#pings = pings;
+    this.#awaitsSettings = awaitsSettings === true;
     this.#events = events;
     this.#settings = settings;
   }
@@ -82,7 +86,7 @@ export class ClientConnection extends Http2Connection {
   /** Like dial(), for a virtual connection that the caller has created. */
   adopt(vconn: VirtualConnection): Stream {
     this.#all.add(vconn);
-    if (this.state === "open") this.soon(() => vconn.opened());
+    if (this.state === "open" && !this.#awaitsSettings) this.soon(() => vconn.opened());
     return vconn;
   }
 
@@ -111,8 +115,19 @@ export class ClientConnection extends Http2Connection {
     if (this.state !== "connecting") return;
     this.out.preface(PREFACE);
     this.start(stream, this.#settings);
-    for (const vconn of [...this.#all]) vconn.opened();
+    if (!this.#awaitsSettings) this.#openAll();
     this.#pingLater();
+  }
+
+  protected override onSettings(bytes: Uint8Array, start: number, end: number): void {
+    super.onSettings(bytes, start, end);
+    if (!this.#awaitsSettings) return;
+    this.#awaitsSettings = false;
+    this.soon(() => this.#openAll());
+  }
+
+  #openAll(): void {
+    for (const vconn of [...this.#all]) vconn.opened();
   }
 
   #pingLater(): void {

@@ -6,12 +6,15 @@ import { FirstBytes } from "./first-bytes.ts";
 import { isServerFirst, noteServerFirst, type OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
+/** `http` is HTTP/1. Unless a route asks for more, `http2` is relayed like `opaque`. */
+export type DetectedProtocol = "http" | "http2" | "opaque";
+
 /**
  * Takes over the stream by setting its handler or resetting it. Bytes received so far become the
  * handler's first event. If given, `onFirstByte` must be called with the side of an opaque
  * connection that sends first.
  */
-export type TakeOver = (protocol: "http" | "opaque", onFirstByte?: OnFirstByte) => void;
+export type TakeOver = (protocol: DetectedProtocol, onFirstByte?: OnFirstByte) => void;
 
 /** `destinationKey` is the same for all connections to one destination. */
 export function detectProtocol(
@@ -59,7 +62,7 @@ class Detection extends FirstBytes {
     return found === "need_more" || found === "line_begun";
   }
 
-  #decide(protocol: "http" | "opaque", wasSilent = false): boolean {
+  #decide(protocol: DetectedProtocol, wasSilent = false): boolean {
     return this.decide((onFirstByte) => this.#takeOver(protocol, onFirstByte), wasSilent);
   }
 
@@ -75,5 +78,5 @@ class Detection extends FirstBytes {
 
 type Unsure = "need_more" | "line_begun";
 
-const protocolOf = (found: Exclude<Detected, Unsure>): "http" | "opaque" =>
-  found === "http1" ? "http" : "opaque";
+const protocolOf = (found: Exclude<Detected, Unsure>): DetectedProtocol =>
+  found === "http1" ? "http" : found === "http2_preface" ? "http2" : "opaque";

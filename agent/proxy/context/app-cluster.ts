@@ -5,6 +5,7 @@
 import type { InboundPort } from "../../policy/local-workload.ts";
 import type { Caller } from "../../policy/request-view.ts";
 import { Target } from "../upstream/http-upstream.ts";
+import { ALPN_HTTP2_APP } from "../upstream/mesh-alpn.ts";
 import { UNLIMITED, type UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import { type Arrival, appClusterName, appTarget, type Inbound } from "./arrival.ts";
 import type { ProxyContext } from "./proxy-context.ts";
@@ -21,12 +22,17 @@ export function appCluster(
   const target = { ...appTarget(inbound, arrival, caller), ...(keepalive && { keepalive }) };
   const { identity, name, namespace, labels } = inbound.workload;
   const clusterName = appClusterName(port, inbound.workload);
-  const speaks = pool?.wireProtocol ?? port.wireProtocol;
+  const declared = pool?.wireProtocol ?? port.wireProtocol;
+  // Only the client's GRPCRoute claims that this app reads HTTP/2, so the app must confirm it.
+  const isClaimed =
+    declared === undefined && arrival.is === "mesh" && arrival.alpn === ALPN_HTTP2_APP;
+  const speaks = isClaimed ? "http2" : declared;
+  const http2 = isClaimed ? { ...pool?.http2, awaitsSettings: true as const } : pool?.http2;
   // Requests are always written as HTTP/1.1; the stream translates them if the app uses another
   // protocol.
-  const http =
-    speaks === undefined ? target : { ...target, wireProtocol: speaks, http2: pool?.http2 };
-  return apps.get(identity, `${clusterName} ${target.address} ${target.from}`, () => {
+  const http = speaks === undefined ? target : { ...target, wireProtocol: speaks, http2 };
+  const key = `${clusterName} ${target.address} ${target.from}${isClaimed ? " http2" : ""}`;
+  return apps.get(identity, key, () => {
     const endpoint = {
       id: `${port.appAddress}:${port.appPort}`,
       address: port.appAddress,

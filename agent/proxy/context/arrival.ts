@@ -10,7 +10,7 @@ import type { InboundPort, LocalWorkload } from "../../policy/local-workload.ts"
 import type { InboundAt } from "../../policy/lookup/tables.ts";
 import type { Caller } from "../../policy/request-view.ts";
 import type { Peers } from "../http/request/access-record.ts";
-import { ALPN_HTTP } from "../upstream/mesh-alpn.ts";
+import { ALPN_HTTP, ALPN_HTTP2_APP } from "../upstream/mesh-alpn.ts";
 import { type MeshView, partyOf } from "./mesh-view.ts";
 
 /** How a connection arrived. Holds enough to look up its target again after a snapshot change. */
@@ -50,7 +50,7 @@ export type Arrival =
 /** A key that is equal for arrivals that reach the same port in the same way. */
 export const arrivalKey = (arrival: Arrival): string =>
   arrival.is === "mesh"
-    ? `mesh ${arrival.serverName} ${arrival.at}`
+    ? `mesh ${arrival.serverName} ${arrival.at} ${arrival.alpn}`
     : `${arrival.is} ${arrival.address} ${arrival.port}${arrival.is === "plain" && arrival.tls ? ` ${arrival.tls.serverName} ${arrival.tls.certificate?.slice(0, HASH_CHARS)}` : ""}`;
 
 /** Length of `Hash=` plus a hex SHA-256. */
@@ -88,7 +88,8 @@ export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefine
     if (arrival.as !== undefined && arrival.as !== workload.identity) return undefined;
   }
   const reached = reachedPort(at.port, dialledAddress(arrival), at.namedService);
-  const isSanitizedByPeer = arrival.is === "mesh" && arrival.alpn === ALPN_HTTP;
+  const isSanitizedByPeer =
+    arrival.is === "mesh" && (arrival.alpn === ALPN_HTTP || arrival.alpn === ALPN_HTTP2_APP);
   const { certificate, serverName } = (arrival.is === "plain" ? arrival.tls : undefined) ?? {};
   return { view, at, workload, reached, isSanitizedByPeer, certificate, serverName };
 }

@@ -2,8 +2,8 @@
 // each endpoint.
 
 import { isVirtual } from "../../base/net/ip-text.ts";
-import type { DialTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
-import type { Cluster, Endpoint } from "../../policy/clusters.ts";
+import type { MeshTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
+import type { Cluster, Endpoint, MeshRoute } from "../../policy/clusters.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import { ownRoute } from "../../policy/lookup/own-route.ts";
 import type { InboundAt } from "../../policy/lookup/tables.ts";
@@ -14,7 +14,7 @@ import { endpointsAt, type ResolvedHosts } from "../connection/resolved-hosts.ts
 import { UpstreamPreamble } from "../connection/upstream-preamble.ts";
 import { HashKey } from "../upstream/hash-key.ts";
 import { Target } from "../upstream/http-upstream.ts";
-import { ALPN_HBONE, ALPN_HTTP, ALPN_OPAQUE } from "../upstream/mesh-alpn.ts";
+import { ALPN_HBONE, ALPN_HTTP, ALPN_HTTP2_APP, ALPN_OPAQUE } from "../upstream/mesh-alpn.ts";
 import { unknownEndpointAt } from "../upstream/pass-through.ts";
 import type { ClusterView, RequestVariant } from "../upstream/view.ts";
 
@@ -29,7 +29,12 @@ interface DialSettings {
   readonly connectTimeoutMs: number;
   /** The identity whose certificate is presented to other agents. */
   readonly identity: string;
-  /** Settings for endpoints without an agent. */
+  /**
+   * Set for the backend of a GRPCRoute: the agent that writes HTTP/2 to an app behind an agent.
+   * The destination's does, unless it relays the port's bytes without parsing them.
+   */
+  readonly http2By: "destination" | "client" | undefined;
+  /** Settings for the connections that this agent has with an app itself. */
   readonly plain: Pick<PlainTarget, "wireProtocol" | "http2" | "keepalive" | "tls">;
 }
 
@@ -125,11 +130,7 @@ function targetsOf(
   const targets: Target[] = [];
   const names = new Set<string>();
   for (const index of cluster.endpoints) {
-    const endpoint = withLocalPolicy(
-      mesh,
-      namedAs(mesh.snapshot.endpoints[index], variant?.host),
-      cluster,
-    );
+    const endpoint = withLocalPolicy(mesh, namedAs(mesh.snapshot.endpoints[index], variant?.host));
     if (endpoint === undefined || (only !== undefined && endpoint.id !== only.id)) continue;
     if (only !== undefined) targets.push(targetOf({ ...endpoint, ...only }, by));
     else if (endpoint.lookup === undefined) targets.push(targetOf(endpoint, by));
@@ -198,21 +199,24 @@ function dialSettings(
     port,
     limits: { keepalive, connectTimeoutMs },
     http2,
-    wireProtocol: wanted,
+    wireProtocol,
+    isGrpc,
     tls,
   }: Cluster,
   identity: string,
   variant: RequestVariant = {},
 ): DialSettings {
   const { host = "", ports } = snapshot.services[service] ?? {};
-  const declared = ports?.find((one) => one.port === port && one.protocol !== "udp")?.wireProtocol;
+  const declared = ports?.find((one) => one.port === port && one.protocol !== "udp");
+  const wanted = isGrpc === true ? "http2" : wireProtocol;
   const ofClient = variant.isHttp2 === true ? "http2" : undefined;
-  const speaks = wanted === "client" ? ofClient : (wanted ?? declared);
+  const speaks = wanted === "client" ? ofClient : (wanted ?? declared?.wireProtocol);
   // A wildcard is not a valid SNI.
   const serverName = tls?.serverName ?? variant.host ?? (host.startsWith("*") ? "" : host);
   return {
     identity,
     connectTimeoutMs,
+    http2By: isGrpc && (declared?.protocol === "tcp" ? "client" : "destination"),
     plain: {
       ...(speaks === undefined ? {} : { wireProtocol: speaks }),
       ...(speaks === undefined || http2 === undefined ? {} : { http2 }),
@@ -224,19 +228,14 @@ function dialSettings(
 
 /**
  * Routes an endpoint that is a local workload through that workload's policies, even if resources
- * specify plaintext (`tls: DISABLE`, or a ServiceEntry with a local address). Returns undefined if
- * the cluster originates its own TLS, which cannot work there.
+ * specify plaintext (`tls: DISABLE`, or a ServiceEntry with a local address).
  */
-function withLocalPolicy(
-  mesh: Mesh,
-  endpoint: Endpoint | undefined,
-  { tls }: Cluster,
-): Endpoint | undefined {
+function withLocalPolicy(mesh: Mesh, endpoint: Endpoint | undefined): Endpoint | undefined {
   if (endpoint === undefined || endpoint.mesh !== undefined || endpoint.lookup !== undefined)
     return endpoint;
   const own = mesh.ownPortAt(endpoint, endpoint.isUdp);
   if (own === undefined) return endpoint;
-  const route = tls === undefined ? ownRoute(mesh.snapshot, own) : undefined;
+  const route = ownRoute(mesh.snapshot, own);
   return route && { ...endpoint, mesh: route };
 }
 
@@ -256,44 +255,30 @@ function addLookedUp(
   }
 }
 
-function targetOf(
-  endpoint: Endpoint,
-  { identity, plain, connectTimeoutMs }: DialSettings,
-  key = endpoint.id,
-): Target {
-  const { wireProtocol: speaks, http2: _terms, tls, ...opaque } = plain;
-  const http = tls && { ...tls, alpn: speaks === "http2" ? "h2" : "http/1.1" };
-  return new Target(
-    endpoint,
-    dialOf(
-      endpoint,
-      identity,
-      ALPN_HTTP,
-      tls === undefined ? plain : { ...plain, tls: http },
-      connectTimeoutMs,
-    ),
-    dialOf(
-      endpoint,
-      identity,
-      ALPN_OPAQUE,
-      tls === undefined ? opaque : { ...opaque, tls },
-      connectTimeoutMs,
-    ),
-    key,
-  );
+function targetOf(endpoint: Endpoint, by: DialSettings, key = endpoint.id): Target {
+  const { address, port, mesh } = endpoint;
+  const { wireProtocol: speaks, http2: _terms, tls, ...common } = by.plain;
+  const alpn = speaks === "http2" ? "h2" : "http/1.1";
+  const app = { is: "plain", address, port } as const;
+  const http = { ...app, ...by.plain, ...(tls && { tls: { ...tls, alpn } }) };
+  const opaque = { ...app, ...common, ...(tls && { tls }) };
+  if (mesh === undefined) return new Target(endpoint, http, opaque, key);
+  const via = meshTargetOf(endpoint, mesh, ALPN_OPAQUE, by);
+  if (tls !== undefined) return new Target(endpoint, { ...http, via }, { ...opaque, via }, key);
+  // An HBONE peer relays bytes too.
+  if (by.http2By === "client" || (by.http2By !== undefined && mesh.tunnelTo !== undefined))
+    return new Target(endpoint, { ...http, via }, via, key);
+  // Requests between agents use HTTP/1.1. The destination's agent translates to the app's protocol.
+  const requests = by.http2By === undefined ? ALPN_HTTP : ALPN_HTTP2_APP;
+  return new Target(endpoint, meshTargetOf(endpoint, mesh, requests, by), via, key);
 }
 
-/**
- * Requests between agents use HTTP/1.1. The destination's agent translates to the app's protocol.
- */
-function dialOf(
-  { address, port, mesh, host }: Endpoint,
-  identity: string,
+function meshTargetOf(
+  { address, host }: Endpoint,
+  mesh: MeshRoute,
   alpn: string,
-  plain: DialSettings["plain"],
-  connectTimeoutMs: number,
-): DialTarget {
-  if (mesh === undefined) return { is: "plain", address, port, ...plain };
+  { identity, connectTimeoutMs }: DialSettings,
+): MeshTarget {
   const { serverName, tunnelTo, gateways } = mesh;
   return {
     is: "mesh",

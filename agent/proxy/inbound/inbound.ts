@@ -7,7 +7,7 @@ import { fieldBytes } from "../../policy/jwt/token-output.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
-import { detectProtocol } from "../connection/detection.ts";
+import { type DetectedProtocol, detectProtocol } from "../connection/detection.ts";
 import type { OnFirstByte } from "../connection/server-first.ts";
 import { appCluster } from "../context/app-cluster.ts";
 import {
@@ -39,7 +39,6 @@ import {
   plainPlan,
 } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
-import { ALPN_HTTP } from "../upstream/mesh-alpn.ts";
 import { relayInboundTcp, relayInboundTls } from "./tcp.ts";
 import { terminateInboundTls } from "./tls.ts";
 
@@ -59,7 +58,7 @@ export function serveInbound(
     return;
   }
   const caller = callerOf(arrival, stream);
-  const serve = (now: Inbound, protocol: WireProtocol, onFirstByte?: OnFirstByte): void => {
+  const serve = (now: Inbound, protocol: DetectedProtocol, onFirstByte?: OnFirstByte): void => {
     if (now.at.port.isTls === true) relayInboundTls(proxy, now, arrival, caller, stream);
     else if (protocol === "http") serveInboundHttp(proxy, now, arrival, caller, stream);
     else relayInboundTcp(proxy, now, arrival, caller, stream, { onFirstByte });
@@ -82,10 +81,13 @@ type WireProtocol = "http" | "opaque";
  * declared as HTTP is always parsed as HTTP, regardless of the client's ALPN. That app trusts our
  * identity headers, and its policies and limits apply to requests.
  */
-function protocolAt({ at: { port } }: Inbound, arrival: Arrival): WireProtocol | undefined {
+function protocolAt(
+  { at: { port }, isSanitizedByPeer }: Inbound,
+  arrival: Arrival,
+): WireProtocol | undefined {
   if (port.protocol !== "auto") return port.protocol === "http" ? "http" : "opaque";
   if (arrival.is !== "mesh") return undefined;
-  return arrival.alpn === ALPN_HTTP ? "http" : "opaque"; // the client's agent has already detected the protocol
+  return isSanitizedByPeer === true ? "http" : "opaque"; // the client's agent has already detected the protocol
 }
 
 export function serveInboundHttp(

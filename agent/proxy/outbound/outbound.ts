@@ -50,7 +50,8 @@ export function serveOutbound(
       protocol,
     });
   const serve: TakeOver = (detected, onFirstByte) => {
-    if (detected === "http") serveOutboundHttp(proxy, client, stream, original);
+    if (detected === "http" || (detected === "http2" && hasGrpcRoute(client, destination)))
+      serveOutboundHttp(proxy, client, stream, original);
     else if (onFirstByte === undefined && isTls(view, destination, original))
       relayOutboundTls(proxy, client, destination, stream, original);
     else relayOutboundTcp(proxy, client, destination, stream, original, { onFirstByte });
@@ -59,6 +60,10 @@ export function serveOutbound(
   if (protocol === "auto") detectProtocol(stream, proxy.context, destinationKey, serve);
   else serve(protocol === "http" ? "http" : "opaque");
 }
+
+const hasGrpcRoute = ({ mesh, workload }: ClientView, destination: ResolvedDestination): boolean =>
+  destination.is === "service" &&
+  mesh.tables.httpRoutesFor(workload, destination.port).some(({ isGrpc }) => isGrpc === true);
 
 function protocolOf(
   view: MeshView,

@@ -24,7 +24,7 @@ spec:
   serviceAccount: backend
   process: { uid: ${UID.chat} }
   services:
-    - { name: calls, ports: [{ port: 80, targetPort: ${PEERS.grpc}, protocol: GRPC }] }
+    - { name: calls, ports: [{ port: 80, targetPort: ${PEERS.grpc} }] }
     - { name: vault, ports: [{ port: 443, targetPort: ${SECURE.one}, protocol: HTTPS }] }
 ---
 apiVersion: ironmesh.dev/v1
@@ -45,6 +45,7 @@ spec:
     - { name: http, port: 80, protocol: HTTP }
     - { name: vault, port: 443, protocol: TLS, tls: { mode: Passthrough } }
     - { name: raw, port: 7000, protocol: TCP }
+    - { name: secured, port: 7443, protocol: TCP }
     - { name: dns, port: 53, protocol: UDP }
     - { name: https, port: 443, protocol: HTTPS, hostname: shop.test, tls: { certificateRefs: [{ name: shop }] } }
 ---${route("HTTPRoute", "rules: [{ matches: [{ path: { value: /status } }], backendRefs: [{ name: web, port: 80 }] }]")}${route(
@@ -53,7 +54,47 @@ spec:
 )}${route("TLSRoute", "hostnames: ['*.vault.test'], rules: [{ backendRefs: [{ name: vault, port: 443 }] }]")}${route(
   "TCPRoute",
   "rules: [{ backendRefs: [{ name: raw, port: 9000 }] }]",
+).replace(
+  "name: public",
+  "name: public, sectionName: raw",
 )}${route("UDPRoute", "rules: [{ backendRefs: [{ name: names, port: 53 }] }]").replace("/v1", "/v1alpha2")}
+`;
+
+/** Only the gateway's mesh identity may connect to the apps. */
+const backendTls = (hostname: string): string => `
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: strict }
+spec: { mtls: { mode: STRICT } }
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: only-edge }
+spec:
+  targetRefs: [{ kind: Service, name: vault }]
+  rules: [{ from: [{ source: { serviceAccounts: [default/edge] } }] }]
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: BackendTLSPolicy
+metadata: { name: vault }
+spec:
+  targetRefs: [{ group: "", kind: Service, name: vault }]
+  validation: { hostname: ${hostname}, caCertificateRefs: [{ group: "", kind: ConfigMap, name: vault-ca }] }
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: { name: secured }
+spec:
+  parentRefs: [{ name: public }]
+  hostnames: [secured.test]
+  rules: [{ backendRefs: [{ name: vault, port: 443 }] }]
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: TCPRoute
+metadata: { name: secured }
+spec:
+  parentRefs: [{ name: public, sectionName: secured }]
+  rules: [{ backendRefs: [{ name: vault, port: 443 }] }]
 `;
 
 const NO_NAMES = `
@@ -101,7 +142,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
     return JSON.parse(await run("node", program, verb, `${ADDRESS.a}:80`, job));
   };
 
-  test("routes requests by its HTTPRoute, and gRPC calls on the same port by its GRPCRoute", async () => {
+  test("routes requests by its HTTPRoute, and gRPC calls by its GRPCRoute to a port without a protocol", async () => {
     expect(await get("http://shop.test/status/201")).toBe("status 201\n 201");
     expect(await get("http://shop.test/other")).toEndWith(" 404");
     await eventually("the gRPC server responds", async () => {
@@ -129,6 +170,23 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
   test("forwards opaque TCP according to its TCPRoute", async () => {
     const talk = `exec 3<>/dev/tcp/${ADDRESS.a}/7000; echo hello >&3; head -n 1 <&3`;
     expect(await run("timeout", "5", "bash", "-c", talk)).toBe("hello\n");
+  });
+
+  test("runs the TLS of a BackendTLSPolicy inside mesh mTLS, under STRICT", async () => {
+    await mesh.meshctl("secret", "create", "vault-ca", "--ca", certificate);
+    await mesh.apply(backendTls("b.vault.test"));
+    await eventually("the HTTPS server responds", async () => {
+      return (await get("http://secured.test/")) === "vault b.vault.test\n 200";
+    });
+    const SIZE_ONLY = ["-o", "/dev/null", "-w", "%{size_download} %{http_code}"];
+    for (const port of [80, 7443])
+      expect(await get(`http://secured.test:${port}/size/20000000`, ...SIZE_ONLY)).toBe(
+        "20000000 200",
+      );
+    await mesh.apply(backendTls("other.test"));
+    await eventually("the certificate is rejected", async () => {
+      return (await get("http://secured.test/")).endsWith(" 503");
+    });
   });
 
   test("forwards dig's datagrams according to its UDPRoute, until a policy denies them", async () => {

@@ -4,11 +4,13 @@
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import type { Stream } from "../../../agent/base/net/net.ts";
 import type { TlsSettings } from "../../../agent/base/net/tls-settings.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { type Compiled, compile } from "../../../agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import { ServerConnection } from "../../../agent/protocol/http2/server-connection.ts";
 import type { DataPlaneConfig } from "../../../agent/proxy/connection/config.ts";
 import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
 import { TextEnd } from "../base/text-stream.ts";
@@ -57,7 +59,7 @@ export class GatewayMesh {
   /** The certificate that clients present on request, as an element of x-forwarded-client-cert. */
   certificate: string | undefined;
   /** Requests that reached the apps. */
-  readonly reached: { readonly app: string; readonly text: string }[] = [];
+  readonly reached: { readonly app: string; readonly text: string; readonly isHttp2?: true }[] = [];
   #resources: readonly ResourceDocument[] = [];
 
   /**
@@ -81,22 +83,40 @@ export class GatewayMesh {
       for (const { appPort } of ports) this.listen(name, appPort);
   }
 
-  /** Starts an app on host `apps`. */
+  /** Starts an app on host `apps`. It accepts HTTP/1.1 and cleartext HTTP/2. */
   listen(name: string, appPort: number): void {
-    this.mesh.server.network.listen(appPort, (stream) => {
-      const end = new TextEnd().attach(stream);
-      end.onText = () => {
-        const text = end.take();
-        this.reached.push({ app: name, text });
-        if (/[?&]reset\b/.test(text)) return stream.reset();
-        const body = `${name}\n${text}`;
-        const length = body.length + (/[?&]stall\b/.test(text) ? 1 : 0);
-        const status = /[?&]status=(\d+)/.exec(text)?.[1] ?? 200;
-        this.mesh.clock.after(Number(/[?&]delay=(\d+)/.exec(text)?.[1] ?? 0), () =>
-          end.send(`HTTP/1.1 ${status} OK\r\ncontent-length: ${length}\r\n\r\n${body}`),
-        );
-      };
-    });
+    this.mesh.server.network.listen(appPort, (stream) => this.#serve(name, stream));
+  }
+
+  #serve(name: string, stream: Stream): void {
+    const end = new TextEnd().attach(stream);
+    end.onText = () => {
+      const text = end.take();
+      if (text.startsWith("PRI ")) return this.#serveHttp2(name, stream, text);
+      this.reached.push({ app: name, text, ...(stream.wireProtocol && { isHttp2: true }) });
+      if (/[?&]reset\b/.test(text)) return stream.reset();
+      const body = `${name}\n${text}`;
+      const length = body.length + (/[?&]stall\b/.test(text) ? 1 : 0);
+      const status = /[?&]status=(\d+)/.exec(text)?.[1] ?? 200;
+      this.mesh.clock.after(Number(/[?&]delay=(\d+)/.exec(text)?.[1] ?? 0), () =>
+        end.send(`HTTP/1.1 ${status} OK\r\ncontent-length: ${length}\r\n\r\n${body}`),
+      );
+    };
+  }
+
+  #serveHttp2(name: string, stream: Stream, received: string): void {
+    const onVirtualConnection = (vconn: Stream): boolean => {
+      this.#serve(name, vconn);
+      return true;
+    };
+    const events = { onVirtualConnection, onActive() {}, onOver() {} };
+    const bytes = Uint8Array.from(received, (letter) => letter.charCodeAt(0));
+    new ServerConnection(this.mesh.server.plane.deps.http2, events, stream).onData(
+      stream,
+      bytes,
+      0,
+      bytes.length,
+    );
   }
 
   /** Replaces all resources. */

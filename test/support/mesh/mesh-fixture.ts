@@ -43,7 +43,12 @@ import { DataPlane } from "../../../agent/proxy/data-plane.ts";
 import type { FilterFactory } from "../../../agent/proxy/filters/factory.ts";
 import { RelayMover, type RelayMoverDeps } from "../../../agent/proxy/handover/relay-mover.ts";
 import { serveHbone } from "../../../agent/proxy/inbound/hbone.ts";
-import { ALPN_HBONE, ALPN_HTTP, ALPN_OPAQUE } from "../../../agent/proxy/upstream/mesh-alpn.ts";
+import {
+  ALPN_HBONE,
+  ALPN_HTTP,
+  ALPN_HTTP2_APP,
+  ALPN_OPAQUE,
+} from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
 import {
@@ -327,7 +332,7 @@ export class Host {
     const links = linksOf(fabric, sockets, process, count("ironmesh_mesh_tcp_truncated_total"));
     this.opaque = new OpaqueStreams({ alpn: ALPN_OPAQUE }, { network: sockets, links });
     if (options.sharesConnections === true) {
-      const config = { alpn: ALPN_HTTP, sessionAlpn: MESH_ALPN_STREAMS };
+      const config = { alpn: ALPN_HTTP, http2Alpn: ALPN_HTTP2_APP, sessionAlpn: MESH_ALPN_STREAMS };
       this.streams = new MuxPool(config, {
         network: this.opaque,
         timers: fabric.clock,

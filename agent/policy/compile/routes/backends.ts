@@ -54,6 +54,7 @@ export class Backends {
       subset: undefined,
       clientNamespace,
       gateway,
+      isGrpc: from.kind === "GRPCRoute",
     });
     const isThere = services[service]?.ports.some(
       (one) => one.port === port && (one.protocol === "udp") === isUdp,
@@ -67,6 +68,19 @@ export class Backends {
       problems.warn(from.title, `${path}.port`, `is ${port}, ${wanted}: ${ports}`);
     }
     return found;
+  }
+
+  /** The cluster of a rule without backends, which is the called Service itself. */
+  findParent(from: Referrer, service: number, port: number, { clientNamespace }: BackendClient) {
+    const isGrpc = from.kind === "GRPCRoute";
+    return this.#deps.clusters.find({
+      service,
+      port,
+      isUdp: false,
+      subset: undefined,
+      clientNamespace,
+      isGrpc,
+    });
   }
 
   #serviceOf(

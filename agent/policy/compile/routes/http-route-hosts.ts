@@ -85,22 +85,19 @@ export class HttpRoutes {
     return found;
   }
 
-  /**
-   * The routes for a client in the mesh, or undefined if none of the port's routes applies to it.
-   * `cluster` is the Service's own cluster.
-   */
+  /** The routes for a client in the mesh, or undefined if none of the port's routes applies to it. */
   ofService(
     index: number,
     service: ServiceSource,
     port: PortSource,
-    { clientNamespace, cluster }: { readonly clientNamespace: string; readonly cluster: number },
+    clientNamespace: string,
   ): HttpRoute[] | undefined {
     const attached = this.#attached.flatMap((one) => one.ofService(index, port));
     if (attached.length === 0) return undefined;
     const { routes, isConsumer } = routesForClient(attached, clientNamespace, service);
     if (routes.length === 0) return undefined;
     for (const route of routes) this.#deps.problems.work?.spendOn(route.spec);
-    const at = { port: port.port, clientNamespace, isConsumer, service: cluster };
+    const at = { port: port.port, clientNamespace, isConsumer, service: index };
     return merged(
       routes.map((route) => ({ route, exactness: 0 })),
       (one) => rankedRoutes(one, this.#backends, at),

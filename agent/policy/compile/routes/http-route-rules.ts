@@ -42,7 +42,7 @@ export interface RankedRoute {
 export interface RouteTarget extends BackendClient {
   /** The port that the client called. */
   readonly port: number;
-  /** Cluster of the called Service. Absent if a Gateway was called. */
+  /** Index of the called Service. Absent if a Gateway was called. */
   readonly service?: number;
 }
 
@@ -64,6 +64,7 @@ export function rankedRoutes(
           matches: Object.keys(segment.match).length === 0 ? [] : [segment.match],
           action: compiler.actionFor(segment),
           headers: compiler.headers,
+          ...(rule.kind === "GRPCRoute" ? { isGrpc: true as const } : {}),
         },
       })),
     );
@@ -76,6 +77,8 @@ class RuleCompiler {
   /** Redirect and rewrite filters, which may also come from the rule's only backend. */
   readonly #urls: readonly Pick<FilterSpec, "requestRedirect" | "urlRewrite">[];
   readonly #at: RouteTarget;
+  /** The cluster of a rule without backends. Undefined at a Gateway. */
+  readonly #parent: number | undefined;
   readonly #forward: HttpRoute["action"];
   /**
    * The status when no backend is usable: 500, as the Gateway API requires, or 503 (UNAVAILABLE)
@@ -94,6 +97,8 @@ class RuleCompiler {
     const [only] = spec.backendRefs ?? [];
     this.#urls = [...this.#filters, ...(only?.weight === 0 ? [] : (only?.filters ?? []))];
     this.#at = at;
+    if (only === undefined && at.service !== undefined)
+      this.#parent = backends.findParent(rule, at.service, at.port, at);
     this.#noBackendStatus = rule.kind === "GRPCRoute" ? 503 : 500;
     this.headers = headersOf(this.#filters);
     const find = (ref: Parameters<Backends["find"]>[1], field: string): number | undefined =>
@@ -150,9 +155,8 @@ class RuleCompiler {
     { backendRefs = [] }: HttpRouteRuleSpec,
     find: (ref: Parameters<Backends["find"]>[1], field: string) => number | undefined,
   ): Pick<ForwardAction, "fault"> & { readonly destinations: readonly Destination[] } {
-    const { service } = this.#at;
-    if (backendRefs.length === 0 && service !== undefined)
-      return { destinations: [everythingTo(service)], fault: undefined };
+    if (this.#parent !== undefined)
+      return { destinations: [everythingTo(this.#parent)], fault: undefined };
     const found = backendRefs.map((ref, i) => ({
       cluster: find(ref, `backendRefs[${i}]`),
       weight: ref.weight ?? 1,

@@ -27,6 +27,9 @@ interface Version {
   readonly subset: string | undefined;
 }
 
+/** The parts of a cluster query that both versions share. */
+type Caller = Pick<BackendClient, "clientNamespace" | "gateway"> & { readonly isGrpc: boolean };
+
 interface Shift {
   readonly title: string;
   readonly from: Version;
@@ -113,18 +116,22 @@ export class Rollouts {
     return this.running.length - 1;
   }
 
-  splitRoutes(routes: readonly HttpRoute[], caller: BackendClient): readonly HttpRoute[] {
+  splitRoutes(
+    routes: readonly HttpRoute[],
+    { clientNamespace, gateway }: BackendClient,
+  ): readonly HttpRoute[] {
     if (this.#shifts.length === 0) return routes;
     return routes.map((route) => {
       const { action } = route;
       if (action.is !== "forward") return route;
+      const caller = { clientNamespace, gateway, isGrpc: route.isGrpc === true };
       const destinations = this.#split(action.destinations, caller);
       return { ...route, action: { ...action, destinations } };
     });
   }
 
   /** Keeps the number of destinations, because a route's header editing depends on it. */
-  #split(destinations: readonly Destination[], caller: BackendClient): readonly Destination[] {
+  #split(destinations: readonly Destination[], caller: Caller): readonly Destination[] {
     return this.#shifts.reduce<readonly Destination[]>(
       (shared, shift) => this.#splitOne(shared, shift, caller),
       destinations,
@@ -134,7 +141,7 @@ export class Rollouts {
   #splitOne(
     destinations: readonly Destination[],
     shift: Shift,
-    caller: BackendClient,
+    caller: Caller,
   ): readonly Destination[] {
     const { clusters } = this.#deps.clusters;
     const { from, to } = shift;
@@ -184,7 +191,7 @@ export class Rollouts {
     return endpoints.length > 0 || isOriginalDst === true;
   };
 
-  #cluster({ service, subset }: Version, called: number, caller: BackendClient) {
+  #cluster({ service, subset }: Version, called: number, caller: Caller) {
     const { services, clusters } = this.#deps;
     const ports = (services[service]?.ports ?? []).filter(({ protocol }) => isHttp(protocol));
     const port = ports.length === 1 ? (ports[0]?.port ?? called) : called;

@@ -128,8 +128,7 @@ export class Routes {
     const context = { port, clientNamespace };
     const { connectionRoutes } = this.#deps;
     const connections = connectionRoutes.ofService(service, source, port, clientNamespace);
-    const attached = () =>
-      this.#deps.httpRoutes.ofService(service, source, port, { clientNamespace, cluster });
+    const attached = () => this.#deps.httpRoutes.ofService(service, source, port, clientNamespace);
     const httpRoutes =
       port.protocol === "tcp"
         ? []

@@ -68,6 +68,8 @@ interface ClusterQuery {
   readonly clientNamespace: string;
   /** Set if the client is a Gateway API Gateway. */
   readonly gateway?: GatewayClient | undefined;
+  /** The route is a GRPCRoute. */
+  readonly isGrpc?: boolean | undefined;
 }
 /** The TLS settings that a BackendTLSPolicy gives a Gateway for a port. */
 type Secured = BackendTls & { readonly client: GatewayClient };
@@ -110,7 +112,7 @@ export class Clusters {
     const { gateway: client } = query;
     const tlsPolicy = client && backendTls.find(query.service, port);
     const secured = tlsPolicy && { ...tlsPolicy, client };
-    const by = secured === undefined ? "" : labelOfSecured(secured);
+    const by = variantOf(query, port, secured);
     const own = service === common ? "" : `|${namespaceOf(query.clientNamespace)}`;
     const key = `${query.service}|${labelOf(port)}|${query.subset ?? ""}|${this.#numberOf(rule)}${own}${by}`;
     const known = this.#clusterByKey.get(key);
@@ -206,20 +208,22 @@ export class Clusters {
   }
 
   #make(
-    { service: index, subset, clientNamespace }: ClusterQuery,
+    query: ClusterQuery,
     service: ServiceSource,
     port: PortSource,
     rule: MergedRule | undefined,
     isCommon: boolean,
     secured?: Secured,
   ): Cluster | undefined {
+    const { service: index, subset, clientNamespace } = query;
     const chosen = subset === undefined ? undefined : findSubset(rule, subset);
     if (subset !== undefined && chosen === undefined) return undefined;
     const policy = this.#secure(policyOf(rule, chosen, port.port), secured, rule);
     if (policy === undefined) return undefined;
     const labels = chosen === undefined ? {} : subsetLabels(chosen);
     const name = `outbound|${labelOf(port)}|${subset ?? ""}|${service.host}`;
-    const key = `${name}${isCommon ? "" : `@${clientNamespace}`}${secured === undefined ? "" : labelOfSecured(secured)}`;
+    const variant = variantOf(query, port, secured);
+    const key = `${name}${isCommon ? "" : `@${clientNamespace}`}${variant}`;
     const first = this.#slots(key);
     const overMs = policy.limits.retryBudget?.overMs;
     if (service.isOriginalDst) this.#warnIfUnusedWithOriginalDst(service, rule, policy, subset);
@@ -227,7 +231,8 @@ export class Clusters {
     const { clientTls } = policy;
     const isNowhere = service.isOriginalDst && subset === undefined;
     const usesOriginalDst = (isNowhere || policy.passesThrough) && policy.tls !== "mutual";
-    const endpoints = this.#endpointsOf(service, port, labels, { policy, rule });
+    const endpoints = this.#endpointsOf(service, port, labels, { policy, rule, variant });
+    this.#warnIfParsed(service, port, secured, endpoints);
     return {
       name,
       service: index,
@@ -237,6 +242,7 @@ export class Clusters {
       ...(usesOriginalDst ? { isOriginalDst: true } : {}),
       balancer: policy.balancer,
       ...policy.options,
+      ...(needsHttp2(query, port) ? { isGrpc: true } : {}),
       limits: policy.limits,
       ...this.#ejection(service, rule, policy, endpoints),
       ...(clientTls === undefined
@@ -253,7 +259,8 @@ export class Clusters {
   }
 
   /**
-   * A DestinationRule's `tls` takes precedence over a BackendTLSPolicy. Returns undefined if no
+   * Adds a BackendTLSPolicy's TLS, which leaves mesh mTLS as it is. A DestinationRule's `tls` takes
+   * precedence, unless it is ISTIO_MUTUAL and so concerns only the mesh. Returns undefined if no
    * server is trusted, or the Gateway may not use its certificate.
    */
   #secure(
@@ -263,7 +270,7 @@ export class Clusters {
   ): ClusterPolicy | undefined {
     if (secured === undefined) return policy;
     const { title, tls, client } = secured;
-    if (policy.tls !== undefined) {
+    if (policy.tls !== undefined && policy.tls !== "mutual") {
       const reason = `is not used: ${rule?.titles[0]} has \`tls\` for the same service`;
       this.#deps.problems.warn(title, "spec.targetRefs", reason);
       return policy;
@@ -271,7 +278,23 @@ export class Clusters {
     if (tls === undefined || client.isRefused) return undefined;
     const { certificate } = client;
     const clientTls = certificate === undefined ? tls : { ...tls, credential: certificate };
-    return { ...policy, tls: "external", clientTls };
+    return { ...policy, clientTls };
+  }
+
+  /** An agent parses a port that is declared as HTTP, so no TLS handshake reaches its app. */
+  #warnIfParsed(
+    { host }: ServiceSource,
+    { port, protocol }: PortSource,
+    secured: Secured | undefined,
+    endpoints: readonly number[],
+  ): void {
+    if (secured === undefined || protocol !== "http") return;
+    if (endpoints.some((one) => this.endpoints[one]?.host !== undefined))
+      this.#deps.problems.warn(
+        secured.title,
+        "spec.targetRefs",
+        `fails on port ${port} of ${host}, which is declared as plaintext HTTP: declare it as HTTPS`,
+      );
   }
 
   /** Warns about hashing by header, cookie or parameter on a non-HTTP port. */
@@ -361,7 +384,11 @@ export class Clusters {
     service: ServiceSource,
     port: PortSource,
     labels: Labels,
-    by: { readonly policy: ClusterPolicy; readonly rule: MergedRule | undefined },
+    by: {
+      readonly policy: ClusterPolicy;
+      readonly rule: MergedRule | undefined;
+      readonly variant: string;
+    },
   ): number[] {
     const found: number[] = [];
     const seen = new Set<string>();
@@ -496,7 +523,8 @@ export class Clusters {
   /**
    * Ejection state belongs to an outlier policy, so clusters with different policies do not share
    * endpoints. Nor do rules of different namespaces: a namespace's writer can make its own calls
-   * fail, and must not cause ejections for others.
+   * fail, and must not cause ejections for others. Nor do variants, because an app may reject only
+   * one of them.
    */
   #endpoint(made: {
     readonly id: string;
@@ -508,9 +536,12 @@ export class Clusters {
     readonly mesh: MeshRoute | undefined;
     readonly policy: ClusterPolicy;
     readonly rule: MergedRule | undefined;
+    readonly variant: string;
   }): number {
-    const { id, address, port, isUdp, service, source, mesh, policy, rule } = made;
-    const outlier = policy.outlier ? `${rule?.namespace}${JSON.stringify(policy.outlier)}` : "";
+    const { id, address, port, isUdp, service, source, mesh, policy, rule, variant } = made;
+    const outlier = policy.outlier
+      ? `${rule?.namespace}${JSON.stringify(policy.outlier)}${variant}`
+      : "";
     const { lookup } = source;
     const kind = `${isUdp ? "|udp" : ""}${lookup === undefined ? "" : `|${lookup}`}`;
     const key = `${service.host}|${id}|${mesh?.serverName ?? "plain"}|${outlier}${kind}`;
@@ -594,8 +625,13 @@ const hostPort = (address: string, port: number): string => {
   return address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`;
 };
 
-const labelOfSecured = ({ title, client: { certificate = "" } }: Secured): string =>
-  `|${title} ${certificate}`;
+/** False for a port that is declared as HTTP/2, whose ordinary cluster is sufficient. */
+const needsHttp2 = ({ isGrpc }: ClusterQuery, { wireProtocol }: PortSource): boolean =>
+  isGrpc === true && wireProtocol !== "http2";
+
+/** Distinguishes the clusters of one port whose connections differ because of the Gateway API. */
+const variantOf = (query: ClusterQuery, port: PortSource, secured: Secured | undefined): string =>
+  `${secured === undefined ? "" : `|${secured.title} ${secured.client.certificate ?? ""}`}${needsHttp2(query, port) ? "|grpc" : ""}`;
 const labelOf = ({ port, protocol }: PortSource): string =>
   protocol === "udp" ? `${port}/udp` : `${port}`;
 function conflictsOf(

@@ -32,14 +32,14 @@ export class AppConnections implements Network {
   dial(target: DialTarget, handler: StreamHandler): Stream {
     if (target.is !== "plain" || target.wireProtocol !== "http2")
       return this.#network.dial(target, handler);
-    const { address, port, from, tls, http2, preamble: greeting } = target;
-    const terms = tls === undefined && http2 === undefined ? "" : JSON.stringify([tls, http2]);
+    const { address, port, from, tls, http2, via, preamble: greeting } = target;
+    const terms = (tls ?? http2 ?? via) === undefined ? "" : JSON.stringify([tls, http2, via]);
     return this.#pool
       .connectionFor(
         `${address} ${port} ${from} ${terms}${greeting === undefined ? "" : ` ${greeting}`}`,
         (connection) =>
           this.#network.dial(
-            target,
+            tls === undefined ? (via ?? target) : target,
             greeting === undefined || tls !== undefined
               ? connection
               : new PreambleWriter(greeting, connection),

@@ -70,7 +70,7 @@ export class ClientPool {
     key: string,
     dial: (connection: ClientConnection) => Stream,
     dialled: ClientConnection[],
-    { pingEveryMs, pongWithinMs = 0 }: Http2Options,
+    { pingEveryMs, pongWithinMs = 0, awaitsSettings }: Http2Options,
   ): ClientConnection {
     const leave = (connection: ClientConnection): void => {
       const at = dialled.indexOf(connection);
@@ -89,7 +89,11 @@ export class ClientPool {
       onOver: leave,
     };
     const pings = pingEveryMs === undefined ? undefined : { everyMs: pingEveryMs, pongWithinMs };
-    const connection = new ClientConnection(this.#deps, events, { ...this.#config, pings });
+    const connection = new ClientConnection(this.#deps, events, {
+      ...this.#config,
+      pings,
+      awaitsSettings,
+    });
     dialled.push(connection);
     connection.connecting(dial(connection));
     return connection;

@@ -4,6 +4,7 @@
 //   length (24 bits) | kind (8) | stream (32), big-endian
 //
 //   open      opens a stream; only the dialling end does, with increasing ids
+//   openHttp2  like `open`, for a stream whose requests must reach the app as HTTP/2
 //   data      1 to PAYLOAD_BYTES_MAX bytes of a stream
 //   end       half-close; the other direction stays open
 //   reset     aborts both directions
@@ -27,6 +28,7 @@ export const FRAME = {
   ping: 10,
   pong: 11,
   appReset: 12,
+  openHttp2: 13,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 export const FRAME_HEADER_BYTES = 8;
@@ -66,6 +68,7 @@ export function readFrameHeader(bytes: Uint8Array, at: number, frame: Frame): bo
     case FRAME.data:
       return frame.length > 0 && frame.length <= PAYLOAD_BYTES_MAX && frame.stream > 0;
     case FRAME.open:
+    case FRAME.openHttp2:
     case FRAME.end:
     case FRAME.reset:
     case FRAME.link:

@@ -44,6 +44,8 @@ export interface MuxPoolConfig {
    */
   readonly alpn: string;
   readonly sessionAlpn: string;
+  /** The ALPN of a stream whose requests must reach the app as HTTP/2. It shares the sessions. */
+  readonly http2Alpn?: string;
   /** Default ACCEPTED_MAX. */
   readonly acceptedMax?: number;
 }
@@ -97,11 +99,12 @@ export class MuxPool implements Network {
   }
 
   dial(target: DialTarget, handler: StreamHandler): Stream {
-    if (target.is !== "mesh" || target.alpn !== this.#config.alpn)
+    const { alpn, http2Alpn } = this.#config;
+    if (target.is !== "mesh" || (target.alpn !== alpn && target.alpn !== http2Alpn))
       return this.#deps.network.dial(target, handler);
     const session = this.#sessionFor(target);
     this.#cancelIdleTimer(session);
-    return session.open(handler);
+    return session.open(handler, target.alpn === http2Alpn);
   }
 
   #sessionFor(target: MeshTarget): MuxSession {
@@ -177,8 +180,8 @@ export class MuxPool implements Network {
 
   get #sessionDeps() {
     const { soon, bug, stage } = this.#deps;
-    const { alpn } = this.#config;
-    return { soon, bug, stage, blockPool: this.#blockPool, alpn };
+    const { alpn, http2Alpn } = this.#config;
+    return { soon, bug, stage, blockPool: this.#blockPool, alpn, http2Alpn };
   }
 
   /**

@@ -54,6 +54,8 @@ export interface MuxSessionDeps {
   bug(error: unknown): void;
   /** The ALPN that the streams report for their content. */
   readonly alpn: string;
+  /** The same for streams that `openHttp2` opens. */
+  readonly http2Alpn?: string | undefined;
 }
 
 export interface MuxSessionEvents {
@@ -150,9 +152,10 @@ export class MuxSession implements StreamHandler, FrameEvents {
   // ---- streams
 
   /** Opens a stream. Its handler later gets onOpen or onClose(connect_failed). */
-  open(handler: StreamHandler): MuxStream {
+  open(handler: StreamHandler, isHttp2 = false): MuxStream {
     this.#lastId++;
     const stream = new MuxStream(this, this.#lastId, handler, false);
+    if (isHttp2) stream.http2Alpn = this.#deps.http2Alpn;
     this.#streams.set(stream.id, stream);
     if (this.#state === "open") this.soon(() => stream.opened());
     return stream;
@@ -348,7 +351,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     } else this.reset();
   }
 
-  #openedByPeer(id: number): void {
+  #openedByPeer(id: number, isHttp2: boolean): void {
     if (this.#isDialled || this.#isKnown(id) || this.retirement === "retired") {
       this.reset();
       return;
@@ -359,6 +362,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
       return;
     }
     const stream = new MuxStream(this, id, IGNORE, true);
+    if (isHttp2) stream.http2Alpn = this.#deps.http2Alpn;
     this.#streams.set(id, stream);
     this.#events.onStream(stream);
   }
@@ -388,7 +392,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   onFrame({ kind, stream: id }: Readonly<Frame>, credit: number): void {
     if (kind === FRAME.retire || kind === FRAME.retired) this.#onRetireFrame(kind);
-    else if (kind === FRAME.open) this.#openedByPeer(id);
+    else if (kind === FRAME.open || kind === FRAME.openHttp2)
+      this.#openedByPeer(id, kind === FRAME.openHttp2);
     else if (!this.#isKnown(id)) this.reset();
     else if (!this.#mayPeerSend(kind)) this.reset();
     else {

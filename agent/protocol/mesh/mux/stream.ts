@@ -56,6 +56,8 @@ export class MuxStream implements Stream {
   linkTarget: MeshTarget | undefined;
   isUnprocessed = false;
   isAppReset = false;
+  /** Set if the stream is opened by `openHttp2`: the ALPN that it reports instead of the session's. */
+  http2Alpn: string | undefined;
   awaitsPong = false;
   #owesPong = false;
   /** True while it is in the session's queue of blocked writers. */
@@ -87,7 +89,8 @@ export class MuxStream implements Stream {
     return this.#session.peerPort;
   }
   get mesh(): MeshPeer | undefined {
-    return this.#session.peer;
+    const { peer } = this.#session;
+    return this.http2Alpn === undefined ? peer : peer && { ...peer, alpn: this.http2Alpn };
   }
 
   // ---- Stream interface, for the owner
@@ -171,7 +174,7 @@ export class MuxStream implements Stream {
   opened(): void {
     if (this.#state !== "opening") return;
     this.#state = "open";
-    this.#session.sendFrame(FRAME.open, this.id);
+    this.#session.sendFrame(this.http2Alpn === undefined ? FRAME.open : FRAME.openHttp2, this.id);
     this.handler.onOpen(this);
   }
 

@@ -1,6 +1,7 @@
 // Tests GRPCRoutes at a gateway and within the mesh. Tests named after Gateway API conformance
 // tests use their cases.
 import { describe, expect, test } from "bun:test";
+import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
   gateway,
   HTTP,
@@ -9,7 +10,10 @@ import {
   to,
   warningsOf,
 } from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh, readAll } from "../../../../test/support/gateway/gateway-mesh.ts";
+import { Http2End } from "../../../../test/support/http/http2-end.ts";
+import type { ResourceDocument } from "../../../api/schema/document.ts";
+import type { Stream } from "../../../base/net/net.ts";
 
 const ECHO = "gateway_api_conformance.grpc_echo.grpcecho.GrpcEcho";
 const calls = (spec: string, metadata = "name: calls"): string =>
@@ -256,4 +260,135 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: caller } }
   const world = new GatewayMesh(caller + yaml, ["v1", "v2"]);
   expect(world.responseWithin("caller", "v1", "GET /a.B/C; host: v1")).toBe("200 v2");
   expect(world.responseWithin("caller", "v1", "GET /a.C/C; host: v1")).toBe("404");
+});
+
+describe("a GRPCRoute means HTTP/2 to its backend", () => {
+  const app = (name: string, port: number, protocol = "") => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: ${name} }
+spec:
+  hosts: [apps]
+  serviceAccount: ${name}
+  process: { user: ${name} }
+  services: [{ name: ${name}, ports: [{ port: 80, targetPort: ${port}${protocol && `, protocol: ${protocol}`} }] }]
+---
+`;
+  const CALLER = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: caller }
+spec: { hosts: [edge], serviceAccount: caller, process: { user: caller } }
+---
+`;
+  const STRICT = `
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: strict }
+spec: { mtls: { mode: STRICT } }
+---
+`;
+  const seen = ({ reached }: GatewayMesh): string[] =>
+    reached.splice(0).map(({ app: name, isHttp2 }) => `${name} ${isHttp2 ? "HTTP/2" : "HTTP/1.1"}`);
+
+  test.each(["", "HTTP", "GRPC", "TCP"])(
+    "behind an agent, on a port with the protocol '%s'",
+    (protocol) => {
+      const yaml = app("cart", 9_000, protocol) + STRICT + gateway(HTTP) + callRules(to("cart"));
+      const world = new GatewayMesh(yaml + rules(to("cart")), []);
+      expect(called(world, "a.B/C")).toBe("cart");
+      expect(seen(world)).toEqual(["cart HTTP/2"]);
+      // The HTTPRoute to the same port is unaffected.
+      expect(world.response("GET /; host: a")).toBe("200 cart");
+      expect(seen(world)).toEqual([protocol === "GRPC" ? "cart HTTP/2" : "cart HTTP/1.1"]);
+    },
+  );
+
+  test("without an agent", () => {
+    const entry = `
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: cart }
+spec:
+  hosts: [cart.example.com]
+  resolution: STATIC
+  ports: [{ number: 80, name: main }]
+  endpoints: [{ address: 10.0.0.2, ports: { main: 9000 } }]
+---
+`;
+    const backend =
+      "{ group: networking.istio.io, kind: Hostname, name: cart.example.com, port: 80 }";
+    const world = new GatewayMesh(
+      entry + gateway(HTTP) + callRules(`backendRefs: [${backend}]`),
+      [],
+    );
+    world.listen("cart", 9_000);
+    expect([called(world, "a.B/C"), ...seen(world)]).toEqual(["cart", "cart HTTP/2"]);
+  });
+
+  test("and the destination still authorizes each request", () => {
+    const policy = `
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: only-add }
+spec: { rules: [{ to: [{ operation: { paths: [/a.B/Add] } }] }] }
+---
+`;
+    const yaml = app("cart", 9_000) + policy + gateway(HTTP) + callRules(to("cart"));
+    const world = new GatewayMesh(yaml, []);
+    expect([called(world, "a.B/Add"), called(world, "a.B/Empty")]).toEqual(["cart", "7"]);
+  });
+
+  test("and no byte of a request reaches an app that does not confirm HTTP/2", () => {
+    const world = new GatewayMesh(gateway(HTTP) + callRules(to("old")), []);
+    world.use([...world.resources, ...readAll(app("old", 9_000, "HTTP"))]);
+    const connections: TextEnd[] = [];
+    world.mesh.server.network.listen(
+      9_000,
+      (stream) => void connections.push(new TextEnd().attach(stream)),
+    );
+    const client = world.dial(80);
+    client?.send("POST /a.B/C HTTP/1.1\r\nhost: a\r\ncontent-length: 8\r\n\r\nsmuggled");
+    world.mesh.clock.pass(60_000);
+    expect(client?.text).toStartWith("HTTP/1.1 503");
+    expect(connections[0]?.text).toStartWith("PRI ");
+    expect(connections.map(({ text }) => text).join()).not.toContain("smuggled");
+  });
+
+  test("and to the new version of a Rollout, whatever the listener's port is", () => {
+    const rollout = `
+apiVersion: ironmesh.dev/v1
+kind: Rollout
+metadata: { name: cart }
+spec: { from: { host: cart }, to: { host: next } }
+---
+`;
+    const apps = app("cart", 9_000, "GRPC") + app("next", 9_001);
+    const yaml = apps + gateway(HTTP.replace("80", "8000")) + callRules(to("cart")) + rollout;
+    const world = new GatewayMesh(yaml, []);
+    const done = (one: ResourceDocument) =>
+      ({ ...one, status: { weight: 100 } }) as ResourceDocument;
+    world.use(world.resources.map((one) => (one.kind === "Rollout" ? done(one) : one)));
+    expect(world.response("GET /a.B/C; host: a", 8_000)).toBe("200 next");
+    expect(seen(world)).toEqual(["next HTTP/2"]);
+  });
+
+  test("and routes the HTTP/2 clients of a Service whose port has no protocol", () => {
+    const parent = 'parentRefs: [{ group: "", kind: Service, name: cart }]';
+    const yaml = calls(`{ ${parent}, rules: [{ ${method("method: New")}, ${to("next")} }, {}] }`);
+    const world = new GatewayMesh(CALLER + app("cart", 9_000) + app("next", 9_001) + yaml, []);
+    const client = new Http2End("client").attach(
+      world.dialWithin("caller", "cart", 80).stream as Stream,
+    );
+    ["New", "Old"].forEach((name, i) => {
+      client.headers(1 + 2 * i, [
+        [":method", "POST"],
+        [":scheme", "http"],
+        [":path", `/a.B/${name}`],
+        [":authority", "cart"],
+      ]);
+      world.mesh.clock.pass(200);
+    });
+    expect(seen(world)).toEqual(["next HTTP/2", "cart HTTP/2"]);
+  });
 });

@@ -249,3 +249,31 @@ describe("hosts", () => {
     expectResponses(gateway(`[${hosts.map(listener).join()}]`) + named, rows);
   });
 });
+
+test("a BackendTLSPolicy keeps mesh mTLS, also beside ISTIO_MUTUAL, and warns about a plaintext port", () => {
+  const policy = `
+apiVersion: gateway.networking.k8s.io/v1
+kind: BackendTLSPolicy
+metadata: { name: v1 }
+spec:
+  targetRefs: [{ group: "", kind: Service, name: v1 }]
+  validation: { hostname: v1.example.com, wellKnownCACertificates: System }
+---
+`;
+  const mutual = `
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: v1 }
+spec: { host: v1, trafficPolicy: { tls: { mode: ISTIO_MUTUAL } } }
+---
+`;
+  for (const yaml of [policy, policy + mutual]) {
+    const world = expectResponses(gateway(HTTP) + rules(to("v1")) + yaml, []);
+    const { clusters = [], endpoints = [] } = world.mesh.client.plane.view?.snapshot ?? {};
+    const [endpoint = -1] = clusters.find(({ tls }) => tls !== undefined)?.endpoints ?? [];
+    expect(endpoints[endpoint]?.mesh?.identity).toBe("spiffe://mesh/ns/default/sa/v1");
+    expect(warningsOf(world)).toEqual([
+      "BackendTLSPolicy default/v1: spec.targetRefs fails on port 80 of v1.default.mesh, which is declared as plaintext HTTP: declare it as HTTPS",
+    ]);
+  }
+});
