@@ -3,7 +3,17 @@
 // or unknown.
 
 import { envoyKindErrors, kindsOfEnvoy } from "./envoy-kinds.ts";
-import { groupOf, isKind, KIND_NAMES, KINDS, type Kind, kindOf, typeOf } from "./kinds.ts";
+import {
+  apiVersionsOf,
+  groupOf,
+  isKind,
+  KIND_NAMES,
+  KINDS,
+  type Kind,
+  kindOf,
+  namespaceFor,
+  typeOf,
+} from "./kinds.ts";
 import { DEFAULT_NAMESPACE } from "./schema/constants.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 import { isMapping } from "./schema/document.ts";
@@ -61,7 +71,8 @@ export function envelopeOf(document: unknown): Envelope {
     refuse([name], unknownField(name, ["apiVersion", "kind", "metadata", "spec"]));
   }
   const read = readMetadata(metadata, known, findings);
-  return { apiVersion, kind: known, metadata: read, spec, title, findings };
+  const given = known === "Namespace" ? (spec ?? {}) : spec;
+  return { apiVersion, kind: known, metadata: read, spec: given, title, findings };
 }
 
 /** Maps an experimental kind to its later name, which has the same fields. */
@@ -75,7 +86,8 @@ function titleOf(kind: unknown, metadata: unknown): string | undefined {
   if (typeof kind !== "string") return undefined;
   const { name, namespace } = isMapping(metadata) ? metadata : {};
   if (typeof name !== "string") return kind;
-  return `${kind} ${typeof namespace === "string" ? namespace : DEFAULT_NAMESPACE}/${name}`;
+  const implied = isKind(kind) ? namespaceFor(kind, name, DEFAULT_NAMESPACE) : DEFAULT_NAMESPACE;
+  return `${kind} ${typeof namespace === "string" ? namespace : implied}/${name}`;
 }
 
 function findKind(apiVersion: string, kind: string, findings: Finding[]): Kind | undefined {
@@ -89,12 +101,12 @@ function findKind(apiVersion: string, kind: string, findings: Finding[]): Kind |
     return refuse("kind", `${kind} is not supported yet${instead && `: ${instead}`}`);
   const known = kindNamed(apiVersion, kind);
   if (known !== undefined) {
-    const { group: own, versions } = KINDS[known];
-    if (own === group && versions.includes(apiVersion.slice(group.length + 1))) return known;
-    const wanted = `must be ${apiVersionsOf(known)}`;
-    return refuse("apiVersion", own === group ? wanted : `${wanted} for a ${kind}`);
+    if (apiVersionsOf(known).includes(apiVersion)) return known;
+    const wanted = `must be ${apiVersionsOf(known).join(" or ")}`;
+    return refuse("apiVersion", KINDS[known].group === group ? wanted : `${wanted} for a ${kind}`);
   }
-  const ours = KIND_NAMES.filter((name) => KINDS[name].group === group);
+  // The other kinds of the core group are Kubernetes' own.
+  const ours = KIND_NAMES.filter((name) => group !== "" && KINDS[name].group === group);
   if (ours.length > 0 || NOT_YET[group] !== undefined) {
     const names = ours.map((one) => typeOf(one).kind);
     const near = suggest(kind, [
@@ -120,13 +132,11 @@ function kindNamed(apiVersion: string, kind: string): Kind | undefined {
 const skippedText = (apiVersion: string, kind: string): string =>
   `${apiVersion} ${kind} is a Kubernetes kind and is skipped${kind === "Secret" ? ": import certificates with `meshctl secret create -f`" : ""}`;
 
-const apiVersionsOf = (kind: Kind): string =>
-  KINDS[kind].versions.map((version) => `${KINDS[kind].group}/${version}`).join(" or ");
 /** Matches the core group (`v1`), undotted groups such as `apps/v1`, and `*.k8s.io`. */
 const isKubernetes = (group: string): boolean =>
   !group.includes(".") || group.endsWith(".k8s.io") || group === "k8s.io";
 const unknownGroup = (apiVersion: string): string => {
-  const groups = [...new Set(KIND_NAMES.map((name) => KINDS[name].group))];
+  const groups = [...new Set(KIND_NAMES.map((name) => KINDS[name].group))].filter(Boolean);
   const near = suggest(groupOf(apiVersion), groups);
   return `${apiVersion} is not known${near === undefined ? `; known are ${groups.join(", ")}` : `; did you mean \`${near}\`?`}`;
 };

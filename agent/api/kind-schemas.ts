@@ -12,6 +12,7 @@ import {
 import { grpcRouteSchema } from "./gateway-api/grpc-route.ts";
 import { httpRouteSchema } from "./gateway-api/http-route.ts";
 import { listenerSetSchema } from "./gateway-api/listener-set.ts";
+import { namespaceSchema } from "./gateway-api/namespace.ts";
 import { concurrencyLimitSchema } from "./ironmesh/concurrency-limit.ts";
 import { meshConfigSchema } from "./ironmesh/mesh-config.ts";
 import { rateLimitSchema } from "./ironmesh/rate-limit.ts";
@@ -68,6 +69,7 @@ export const KIND_SCHEMAS = {
   UDPRoute: udpRouteSchema,
   BackendTLSPolicy: backendTlsPolicySchema,
   ListenerSet: listenerSetSchema,
+  Namespace: namespaceSchema,
 } satisfies Readonly<Record<Kind, KindSchema>>;
 
 /** The spec of each kind, as the user wrote it. */

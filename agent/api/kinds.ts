@@ -3,6 +3,7 @@
 // docs/development/adding-a-kind.md shows how to add a row.
 
 interface KindInfo {
+  /** Empty for the Kubernetes core group. */
   readonly group: string;
   /** The served versions, which all share one schema. We write the first. */
   readonly versions: readonly string[];
@@ -388,6 +389,19 @@ const TABLE = {
     ifUnsupported: "ignore",
     ifFieldUnsupported: "drop",
   },
+  Namespace: {
+    group: "",
+    versions: ["v1"],
+    plural: "namespaces",
+    shortNames: ["ns"],
+    appliesTo: "gateways",
+    isReferenced: false,
+    sentTo: "all",
+    role: "admin", // its labels decide which Gateways a writer's routes may use
+    recompiles: "targets",
+    ifUnsupported: "ignore",
+    ifFieldUnsupported: "drop",
+  },
 } as const satisfies Readonly<Record<string, Row>>;
 
 export type Kind = keyof typeof TABLE;
@@ -423,15 +437,25 @@ interface DocumentType {
   readonly kind: string;
 }
 
+/** Each served `apiVersion` of a kind. Those of the core group are only the version. */
+export function apiVersionsOf(kind: Kind): string[] {
+  const { group, versions } = KINDS[kind];
+  return versions.map((version) => (group === "" ? version : `${group}/${version}`));
+}
+
+/** The `metadata.namespace` of a resource that is addressed by name. A Namespace is its own. */
+export const namespaceFor = (kind: Kind, name: string, otherwise: string): string =>
+  kind === "Namespace" ? name : otherwise;
+
 /** The `apiVersion` and `kind` to write in a document. */
 export function typeOf(kind: Kind): DocumentType {
-  const { group, versions, documentKind = kind } = KINDS[kind];
-  return { apiVersion: `${group}/${versions[0]}`, kind: documentKind };
+  const [apiVersion = ""] = apiVersionsOf(kind);
+  return { apiVersion, kind: KINDS[kind].documentKind ?? kind };
 }
 
 /** Every supported `apiVersion/kind`, for the hello message. */
 export const SUPPORTED_KINDS: readonly string[] = KIND_NAMES.flatMap((kind) =>
-  KINDS[kind].versions.map((version) => `${KINDS[kind].group}/${version}/${typeOf(kind).kind}`),
+  apiVersionsOf(kind).map((apiVersion) => `${apiVersion}/${typeOf(kind).kind}`),
 );
 
 export const groupOf = (apiVersion: string): string =>

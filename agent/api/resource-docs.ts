@@ -2,7 +2,7 @@
 // test/docs/write-reference.ts writes the file.
 import * as z from "zod";
 import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
-import { KIND_NAMES, KINDS, type Kind } from "./kinds.ts";
+import { apiVersionsOf, KIND_NAMES, KINDS, type Kind } from "./kinds.ts";
 
 /** The subset of z.toJSONSchema's output that is used here. */
 interface Shape {
@@ -47,7 +47,7 @@ supported yet, is refused by name with its file and line; Kubernetes' own kinds 
 are skipped with a warning. Durations are written \`1.5s\`, \`250ms\`, \`1h30m\`.`;
 
 function section(kind: Kind, shared: Map<string, Shape>): string {
-  const { group, versions, documentKind: called = kind } = KINDS[kind];
+  const { group, documentKind: called = kind } = KINDS[kind];
   const title = called === kind ? kind : `${called} of ${group}`;
   const { spec: schema, description, example }: KindSchema = KIND_SCHEMAS[kind];
   const shape: Shape = z.toJSONSchema(schema, {
@@ -57,7 +57,9 @@ function section(kind: Kind, shared: Map<string, Shape>): string {
   }) as Shape;
   const exampleLink =
     example === undefined ? "" : ` Example: [${example}](../examples/${example}).`;
-  const served = versions.map((v) => `\`${group}/${v}\``).join(", ");
+  const served = apiVersionsOf(kind)
+    .map((one) => `\`${one}\``)
+    .join(", ");
   return [
     `## ${title}`,
     `${served}. ${description}${exampleLink}`,

@@ -1,7 +1,7 @@
 // Tests canonical JSON, resource refs and the list of supported kinds.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { KIND_NAMES, KINDS, SUPPORTED_KINDS } from "./kinds.ts";
+import { KIND_NAMES, SUPPORTED_KINDS, typeOf } from "./kinds.ts";
 import { checkResource } from "./parse-resource.ts";
 import { canonicalJson, refOf } from "./resource.ts";
 
@@ -30,8 +30,7 @@ test("validating arbitrary JSON gives a resource or errors, and never throws", (
   );
   fc.assert(
     fc.property(fc.constantFrom(...KIND_NAMES), spec, mapping, (kind, given, metadata) => {
-      const { group, versions } = KINDS[kind];
-      const document = { apiVersion: `${group}/${versions[0]}`, kind, metadata, spec: given };
+      const document = { apiVersion: typeOf(kind).apiVersion, kind, metadata, spec: given };
       const { resource, problems } = checkResource(document);
       const errors = problems.filter((p) => p.severity === "error");
       expect(resource === undefined).toBe(errors.length > 0);
@@ -52,5 +51,5 @@ test("the hello message names every kind in every served version", () => {
   expect(SUPPORTED_KINDS).toContain("networking.istio.io/v1alpha3/VirtualService");
   expect(SUPPORTED_KINDS).toContain("security.istio.io/v1beta1/PeerAuthentication");
   expect(SUPPORTED_KINDS).toContain("ironmesh.dev/v1/Workload");
-  expect(SUPPORTED_KINDS).toHaveLength(7 * 3 + 3 * 2 + 1 + 6 + 4 * 2 + 3 * 3 + 1 + 2 + 1 + 2);
+  expect(SUPPORTED_KINDS).toHaveLength(7 * 3 + 3 * 2 + 1 + 6 + 4 * 2 + 3 * 3 + 1 + 2 + 1 + 2 + 1);
 });

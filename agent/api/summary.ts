@@ -85,6 +85,8 @@ export function summaryOf(doc: ResourceDocument): string {
       return ofListeners(specOf(doc, "KubernetesGateway").listeners);
     case "GatewayClass":
       return specOf(doc, "GatewayClass").controllerName;
+    case "Namespace":
+      return labelsText(doc.metadata.labels);
     case "HTTPRoute":
       return ofRoute(specOf(doc, "HTTPRoute"));
     case "GRPCRoute":

@@ -8,7 +8,7 @@ import { usage } from "../base/failure.ts";
 const spellingsOf = (kind: Kind): string[] => {
   const { documentKind: called = kind, group, plural, shortNames } = KINDS[kind];
   const ofGroup = `${called === kind ? plural : `${called.toLowerCase()}s`}.${group}`;
-  return [kind.toLowerCase(), plural, ofGroup, ...shortNames];
+  return [kind.toLowerCase(), plural, ...(group === "" ? [] : [ofGroup]), ...shortNames];
 };
 
 const SERVICE_WORDS = ["services", "service", "svc"];
@@ -27,7 +27,6 @@ const ELSEWHERE: readonly (readonly [words: readonly string[], hint: string])[] 
   [["endpoints", "ep"], "`meshctl config endpoints` on a host lists the endpoints"],
   [["serviceaccounts", "serviceaccount", "sa"], "`meshctl grant list` lists the service accounts"],
   [["secrets", "secret"], "`meshctl secret list` lists the secrets"],
-  [["namespaces", "namespace", "ns"], "`meshctl get all` shows the namespace of each resource"],
   [["events", "event", "ev"], "`meshctl audit` lists the changes"],
   [["ingresses", "ingress", "ing"], "`meshctl get gateways` lists the gateways"],
 ];

@@ -16,7 +16,11 @@ import {
   guardedProviders,
 } from "../../agent/api/telemetry/provider-headers.ts";
 import { readServerHost } from "../../agent/policy/compile/gateways/gateway-servers.ts";
-import { selectsNamespace } from "../../agent/policy/compile/inputs/namespace-selector.ts";
+import {
+  type NamespaceLabels,
+  namespaceLabels,
+  selectsNamespace,
+} from "../../agent/policy/compile/inputs/namespace-selector.ts";
 import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
 import { isExportedTo } from "../../agent/policy/match/exported.ts";
 import { HostResolver, meshHost, wildcardMatches } from "../../agent/policy/match/hosts.ts";
@@ -38,7 +42,8 @@ export interface ServerHost {
 
 /**
  * Serializes the part of a resource that grants services and hosts to a namespace. Empty if the
- * resource grants none.
+ * resource grants none. Empty for a Namespace too: its labels attach or detach a route, and never
+ * change which listener the route names.
  */
 export function sharedBy(document: ResourceDocument | undefined): string {
   if (document === undefined) return "";
@@ -57,6 +62,7 @@ function serviceNamesOf(document: ResourceDocument): readonly string[] {
 interface MeshIndex {
   readonly byKind: ReadonlyMap<string, readonly ResourceDocument[]>;
   readonly hosts: HostResolver;
+  readonly labelsOf: NamespaceLabels;
   /** `hosts` has each canonical host that the provider's service may mean. */
   readonly providers: readonly (GuardedProvider & { readonly hosts: readonly string[] })[];
 }
@@ -65,17 +71,19 @@ export class NamespaceView {
   readonly name: string;
   readonly #byKind: MeshIndex["byKind"];
   readonly #hosts: HostResolver;
+  readonly #labelsOf: NamespaceLabels;
   readonly #providers: MeshIndex["providers"];
   readonly #allowsDangling: boolean;
 
   private constructor(
     name: string,
-    { byKind, hosts, providers }: MeshIndex,
+    { byKind, hosts, labelsOf, providers }: MeshIndex,
     allowsDangling: boolean,
   ) {
     this.name = name;
     this.#byKind = byKind;
     this.#hosts = hosts;
+    this.#labelsOf = labelsOf;
     this.#providers = providers;
     this.#allowsDangling = allowsDangling;
   }
@@ -184,7 +192,12 @@ export class NamespaceView {
     const spec = found && readKubernetesGateway(found).listeners.find((l) => l.name === listener);
     if (found === undefined || spec === undefined) return false;
     const accepts = (namespace: string): boolean =>
-      selectsNamespace(spec.allowedRoutes?.namespaces ?? {}, found.metadata.namespace, namespace);
+      selectsNamespace(
+        spec.allowedRoutes?.namespaces ?? {},
+        found.metadata.namespace,
+        namespace,
+        this.#labelsOf,
+      );
     return accepts(this.name) && !accepts(UNRELATED_NAMESPACE);
   }
 
@@ -227,7 +240,8 @@ function indexOf(documents: readonly ResourceDocument[]): MeshIndex {
       return { ...provider, hosts: possibleHosts(host, within, hosts) };
     }),
   );
-  return { byKind, hosts, providers };
+  const labelsOf = namespaceLabels(all("Namespace").map(({ metadata }) => metadata));
+  return { byKind, hosts, labelsOf, providers };
 }
 
 /** The index has no discovered services, and those can give a name another meaning. */

@@ -311,6 +311,29 @@ test("a writer routes the services of the namespace's TaskWorkloads, and cannot 
   expect(refusedPaths(after)).toEqual(["spec.parentRefs[0]"]);
 });
 
+test("only an admin labels a namespace, and so opens a listener to its writers", () => {
+  const selector = "{from: Selector, selector: {matchLabels: {public: granted}}}";
+  const spec = `{gatewayClassName: istio, listeners: [${listener("teams", 80, selector)}]}`;
+  const mesh = [...MESH, resource("KubernetesGateway", spec, "edge/shared")];
+  const labelled = (name: string) =>
+    resource("Namespace", "{}", `${name}/${name}`, "{public: granted}");
+  const after = resource("HTTPRoute", route("{name: shared, namespace: edge, sectionName: teams}"));
+  const refused = (...more: ResourceDocument[]) =>
+    check?.([{ before: undefined, after, subject: after }], [...mesh, ...more]).map(
+      ({ path }) => path,
+    );
+  expect(refused(labelled("bank"))).toEqual(["spec.parentRefs[0]"]);
+  expect(refused(labelled("shop"))).toEqual([]);
+  expect(refusedPaths(labelled("shop"))).toEqual(["kind"]);
+  expect(() => resource("Namespace", "{}", "shop/bank")).toThrow("the Namespace's own name");
+  // Withdrawing the label needs no --force, although the writer's route is stored.
+  const removal = { before: labelled("shop"), after: undefined, subject: labelled("shop") };
+  expect(check?.([removal], [...mesh, labelled("shop")])).toHaveLength(1);
+  expect(escalationCheck(new Set(["shop"]))([removal], [...mesh, after, labelled("shop")])).toEqual(
+    [],
+  );
+});
+
 test("a writer neither replaces nor deletes a resource that only an admin could write", () => {
   expect(refusedPaths(resource("DestinationRule", "{host: web}", "shop/by-admin"))).toEqual([
     "spec.host",
@@ -444,10 +467,15 @@ function bankSnapshot(...more: readonly ResourceDocument[]): unknown {
   const reached = JSON.stringify(services.filter((_, i) => isShops(i))).matchAll(
     /"cluster":(\d+)/g,
   );
+  // Passthrough clusters are numbered last, so a further cluster of the shop moves them.
+  const unnumbered = (value: unknown): unknown =>
+    JSON.parse(
+      JSON.stringify(value, (key, inner) => (["bare", "slots"].includes(key) ? 0 : inner)),
+    );
   return {
     workloads,
-    services: services.filter((_, i) => !isShops(i)),
-    clusters: clusters.filter(({ service }) => !isShops(service)),
+    services: unnumbered(services.filter((_, i) => !isShops(i))),
+    clusters: unnumbered(clusters.filter(({ service }) => !isShops(service))),
     leavesShop: [...reached].some(([, index]) => !isShops(clusters[Number(index)]?.service ?? -1)),
   };
 }

@@ -120,6 +120,8 @@ export class ResourceReach {
         return { scope: "the workloads that serve it", workloads: this.#servers(document) };
       case "ReferenceGrant":
         return { scope: `references to namespace ${namespace}` };
+      case "Namespace":
+        return { scope: `namespace ${namespace}` };
       case "MeshConfig":
       case "GatewayClass":
         return { scope: WHOLE_MESH };

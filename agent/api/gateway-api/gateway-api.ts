@@ -32,7 +32,7 @@ const selector = fields({
 })
   .optional()
   .describe(
-    "Used with `from: Selector`. A namespace has only the label that Kubernetes gives it: `kubernetes.io/metadata.name`.",
+    "Used with `from: Selector`. A namespace has the labels of its Namespace resource, and always `kubernetes.io/metadata.name`.",
   );
 interface FromSpec {
   readonly from?: string | undefined;

@@ -1,7 +1,7 @@
 // Validates a resource's metadata. Names must fit DNS and the mesh protocol, labels must be usable
 // in selectors, and unknown fields are rejected.
 import type { Problem } from "../../base/result.ts";
-import { KINDS, type Kind } from "../kinds.ts";
+import { KINDS, type Kind, namespaceFor } from "../kinds.ts";
 import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
 import type { ResourceDocument } from "./document.ts";
 import { isMapping, type Mapping } from "./document.ts";
@@ -72,7 +72,10 @@ export function readMetadata(
     return undefined;
   }
   checkFields(metadata, refuse, findings);
-  const { name, namespace = DEFAULT_NAMESPACE } = metadata;
+  const { name } = metadata;
+  const implied =
+    typeof name === "string" ? namespaceFor(kind, name, DEFAULT_NAMESPACE) : DEFAULT_NAMESPACE;
+  const { namespace = implied } = metadata;
   checkNames(kind, name, namespace, refuse);
   const labels = readTexts(metadata, "labels", refuse);
   const annotations = readTexts(metadata, "annotations", refuse);
@@ -118,6 +121,8 @@ function checkNames(kind: Kind, name: unknown, namespace: unknown, refuse: Refus
     refuse(["name"], "must be a DNS name in lower case: a-z, 0-9, - and .");
   if (typeof namespace !== "string") refuse(["namespace"], missing(namespace));
   else if (!LABEL.test(namespace)) refuse(["namespace"], AS_LABEL);
+  if (kind === "Namespace" && typeof name === "string" && namespace !== name)
+    refuse(["namespace"], "must be the Namespace's own name: leave it out");
   if (kind !== "MeshConfig") return;
   const ofMesh = "the mesh has one MeshConfig";
   if (name !== MESH_CONFIG_NAME) refuse(["name"], `must be ${MESH_CONFIG_NAME}: ${ofMesh}`);

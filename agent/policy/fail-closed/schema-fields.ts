@@ -491,4 +491,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     parentRef: "gatewayRef",
     listeners: "listeners",
   },
+  "Namespace": {
+    finalizers: "list",
+  },
 };

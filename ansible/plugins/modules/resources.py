@@ -69,7 +69,7 @@ from ansible.module_utils.basic import AnsibleModule
 
 def ref_of(resource):
     """Returns GROUP/KIND/NAMESPACE/NAME, the form that `meshctl apply` prints."""
-    group = resource["apiVersion"].split("/")[0]
+    group = resource["apiVersion"].rpartition("/")[0]
     return "/".join([group, resource["kind"], resource["metadata"]["namespace"], resource["metadata"]["name"]])
 
 

@@ -1,5 +1,5 @@
 // Implements `meshctl delete`: removes resources by name or by file.
-import { typeOf } from "../../../agent/api/kinds.ts";
+import { namespaceFor, typeOf } from "../../../agent/api/kinds.ts";
 import { titleOf } from "../../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
@@ -77,5 +77,7 @@ async function targetsOf(
   const kind = parseKind(word);
   if (name === undefined)
     throw usage(`which ${kind}?`, `give its name; \`meshctl get ${first}\` lists them`);
-  return [{ ...typeOf(kind), metadata: { name, namespace: options.namespace } }];
+  return [
+    { ...typeOf(kind), metadata: { name, namespace: namespaceFor(kind, name, options.namespace) } },
+  ];
 }

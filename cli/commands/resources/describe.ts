@@ -1,5 +1,5 @@
 // Implements `meshctl describe`: shows one resource with its current warnings and recent changes.
-import { kindOf, typeOf } from "../../../agent/api/kinds.ts";
+import { kindOf, namespaceFor, typeOf } from "../../../agent/api/kinds.ts";
 import type { AuditRecord } from "../../../agent/api/operator/audit.ts";
 import { titleOf } from "../../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
@@ -63,8 +63,8 @@ async function describeResource(
   name: string,
   options: DescribeOptions,
 ): Promise<void> {
-  const { namespace } = options;
   const kind = parseKind(word);
+  const namespace = namespaceFor(kind, name, options.namespace);
   const client = clientOf(cli, options);
   const { resources } = await client.list({ kind: typeOf(kind).kind, namespace, name });
   const resource = resources.find((one) => kindOf(one) === kind);

@@ -67,7 +67,7 @@ test("every short name in the table of kinds selects its kind", () => {
 });
 
 test("kubectl's names for other objects lead to a command that works", async () => {
-  for (const word of ["no", "po", "deploy", "sa", "secrets", "ns", "ev", "ing"]) {
+  for (const word of ["no", "po", "deploy", "sa", "secrets", "ev", "ing"]) {
     const { exitCode, err } = await run(`get ${word}`);
     const next = /`meshctl (.*)`/.exec(err)?.[1] ?? "";
     expect([word, exitCode, (await run(next)).exitCode]).toEqual([word, 2, 0]);

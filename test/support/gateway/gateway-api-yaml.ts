@@ -18,6 +18,12 @@ metadata: { ${metadata} }
 spec: ${spec}
 ---
 `;
+export const namespace = (name: string, labels: string): string => `
+apiVersion: v1
+kind: Namespace
+metadata: { name: ${name}, labels: { ${labels} } }
+---
+`;
 export const to = (...apps: readonly string[]): string =>
   `backendRefs: [${apps.map((app) => `{ name: ${app}, port: 80 }`).join()}]`;
 export const TO_GATEWAY = "parentRefs: [{ name: public }]";

@@ -1,7 +1,7 @@
 // Attaches ListenerSets to the Gateways whose listeners they extend.
 import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
 import type { ListenerSetSpec } from "../../../api/gateway-api/listener-set.ts";
-import { selectsNamespace } from "./namespace-selector.ts";
+import { type NamespaceLabels, selectsNamespace } from "./namespace-selector.ts";
 
 interface Resource<Spec> {
   readonly name: string;
@@ -24,6 +24,7 @@ export type WholeGateway = ListenersSpec & {
 export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
   gateways: readonly Gateway[],
   sets: readonly Resource<ListenerSetSpec>[],
+  labelsOf: NamespaceLabels,
   problems: Problems,
 ): (Omit<Gateway, "spec"> & { readonly spec: WholeGateway })[] {
   const attached = new Map<Gateway, Resource<ListenerSetSpec>[]>();
@@ -33,7 +34,7 @@ export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
     const parent = gateways.find((one) => one.name === name && one.namespace === namespace);
     if (parent === undefined)
       problems.warn(set.title, "spec.parentRef.name", `means ${called}: there is none`);
-    else if (acceptsSets(parent, set.namespace))
+    else if (acceptsSets(parent, set.namespace, labelsOf))
       attached.set(parent, [...(attached.get(parent) ?? []), set]);
     else
       problems.warn(
@@ -48,7 +49,11 @@ export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
   });
 }
 
-function acceptsSets({ namespace, spec }: Resource<ListenersSpec>, theirs: string): boolean {
+function acceptsSets(
+  { namespace, spec }: Resource<ListenersSpec>,
+  theirs: string,
+  labelsOf: NamespaceLabels,
+): boolean {
   const { from = "None", selector } = spec.allowedListeners?.namespaces ?? {};
-  return from !== "None" && selectsNamespace({ from, selector }, namespace, theirs);
+  return from !== "None" && selectsNamespace({ from, selector }, namespace, theirs, labelsOf);
 }

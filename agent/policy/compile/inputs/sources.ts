@@ -8,6 +8,7 @@ import type { ResourceDocument } from "../../../api/schema/document.ts";
 import { closedFor, failClosedForm } from "../../fail-closed/closed-form.ts";
 import { type WholeVirtualService, withDelegates } from "./delegates.ts";
 import { type WholeGateway, withListenerSets } from "./listener-sets.ts";
+import { namespaceLabels } from "./namespace-selector.ts";
 import type { ProblemList, Rule } from "./rule.ts";
 
 type RulesByKind = { readonly [K in Kind]: readonly Rule<SpecOfKind[K]>[] };
@@ -41,7 +42,12 @@ export function sortSources(
   return {
     ...rules,
     VirtualService: withDelegates(rules.VirtualService, problems),
-    KubernetesGateway: withListenerSets(rules.KubernetesGateway, ListenerSet, problems),
+    KubernetesGateway: withListenerSets(
+      rules.KubernetesGateway,
+      ListenerSet,
+      namespaceLabels(rules.Namespace),
+      problems,
+    ),
   };
 }
 

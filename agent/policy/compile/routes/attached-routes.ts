@@ -3,6 +3,7 @@
 import { GATEWAY_API_GROUP, type ParentRefSpec } from "../../../api/schema/route-refs.ts";
 import { namespaceOf } from "../../match/exported.ts";
 import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
+import { type NamespaceLabels, namespaceLabels } from "../inputs/namespace-selector.ts";
 import type { RouteKind } from "../inputs/reference-grants.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
@@ -17,7 +18,7 @@ interface AttachedSpec {
 export type Route<Spec> = Rule<Spec> & { readonly kind: RouteKind };
 
 export interface AttachedDeps {
-  readonly sources: Pick<Sources, "KubernetesGateway" | "ServiceEntry">;
+  readonly sources: Pick<Sources, "KubernetesGateway" | "ServiceEntry" | "Namespace">;
   readonly services: readonly ServiceSource[];
   readonly hosts: HostResolver;
   readonly problems: ProblemList;
@@ -34,9 +35,11 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
   /** For each namespace, the services of other namespaces to which its routes are attached. */
   readonly #consumed = new Map<string, Set<number>>();
   readonly #deps: AttachedDeps;
+  readonly #labelsOf: NamespaceLabels;
 
   constructor(kind: RouteKind, routes: readonly Rule<Spec>[], deps: AttachedDeps) {
     this.#deps = deps;
+    this.#labelsOf = namespaceLabels(deps.sources.Namespace);
     if (routes.length === 0) return;
     for (const gateway of deps.sources.KubernetesGateway) {
       this.#listeners.set(`Gateway ${gateway.namespace}/${gateway.name}`, []);
@@ -122,7 +125,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
       return;
     }
     let left = all;
-    for (const [accepts, at, reason] of conditions(route, ref, path, name)) {
+    for (const [accepts, at, reason] of conditions(route, ref, path, name, this.#labelsOf)) {
       const next = left.filter(accepts);
       if (next.length === 0) {
         problems.warn(route.title, at, reason(left));
@@ -205,6 +208,7 @@ function conditions(
   ref: ParentRefSpec,
   path: string,
   gateway: string,
+  labelsOf: NamespaceLabels,
 ): readonly Condition[] {
   const { namespace, kind } = route;
   return [
@@ -225,7 +229,7 @@ function conditions(
       () => `names ${gateway}, whose listener does not accept the kind ${kind}`,
     ],
     [
-      (one) => acceptsNamespace(one, namespace),
+      (one) => acceptsNamespace(one, namespace, labelsOf),
       path,
       () =>
         `names ${gateway}, which accepts no routes from namespace ${namespace}: allow them in allowedRoutes of its listener`,

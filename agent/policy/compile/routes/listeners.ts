@@ -7,7 +7,7 @@ import type { LocalWorkload } from "../../local-workload.ts";
 import { meshHost } from "../../match/hosts.ts";
 import { labelsMatch } from "../../match/labels.ts";
 import type { WholeGateway } from "../inputs/listener-sets.ts";
-import { selectsNamespace } from "../inputs/namespace-selector.ts";
+import { type NamespaceLabels, selectsNamespace } from "../inputs/namespace-selector.ts";
 import type { RouteKind } from "../inputs/reference-grants.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
@@ -174,5 +174,9 @@ export function acceptsKind({ spec }: Listener, kind: RouteKind): boolean {
   return suiting.includes(kind) && (kinds.length === 0 || isNamed);
 }
 
-export const acceptsNamespace = ({ owner, spec }: Listener, namespace: string): boolean =>
-  selectsNamespace(spec.allowedRoutes?.namespaces ?? {}, owner.namespace, namespace);
+export const acceptsNamespace = (
+  { owner, spec }: Listener,
+  namespace: string,
+  labelsOf: NamespaceLabels,
+): boolean =>
+  selectsNamespace(spec.allowedRoutes?.namespaces ?? {}, owner.namespace, namespace, labelsOf);

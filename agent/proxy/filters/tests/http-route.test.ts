@@ -4,6 +4,7 @@ import {
   expectResponses,
   gateway,
   HTTP,
+  namespace,
   path,
   route,
   rules,
@@ -275,6 +276,28 @@ describe("backends", () => {
       "HTTPRoute default/web: spec.rules[0].backendRefs[0].namespace is elsewhere, where no ReferenceGrant lets HTTPRoutes of default name Service other",
     ]);
   });
+});
+
+test("HTTPRouteCrossNamespace: a listener selects routes by the labels of their Namespace", () => {
+  const responseFor = (selector: string, namespaces: string): string => {
+    const allowed = `, allowedRoutes: { namespaces: { from: Selector, selector: { ${selector} } } } }`;
+    const spec = `{ parentRefs: [{ name: public, namespace: default }], rules: [{ ${to("other")} }] }`;
+    // The route's own labels do not count.
+    const own = route(spec, "name: web, namespace: elsewhere, labels: { tier: web }");
+    const yaml = OTHER + gateway(HTTP.replace(" }", allowed)) + own + namespaces;
+    return expectResponses(yaml, []).response("GET /; host: a");
+  };
+  const WEB = "matchLabels: { tier: web }";
+  expect(responseFor(WEB, namespace("elsewhere", "tier: web"))).toBe("200 other");
+  expect(responseFor(WEB, namespace("elsewhere", "tier: db"))).toBe("404");
+  expect(responseFor(WEB, namespace("default", "tier: web"))).toBe("404");
+  const NAME = "kubernetes.io/metadata.name";
+  const renamed = namespace("elsewhere", `${NAME}: shop`);
+  expect(responseFor(`matchLabels: { ${NAME}: shop }`, renamed)).toBe("404");
+  expect(responseFor(`matchLabels: { ${NAME}: elsewhere }`, renamed)).toBe("200 other");
+  const UNLABELLED = "matchExpressions: [{ key: tier, operator: DoesNotExist }]";
+  expect(responseFor(UNLABELLED, "")).toBe("200 other");
+  expect(responseFor(UNLABELLED, namespace("elsewhere", 'tier: ""'))).toBe("404");
 });
 
 describe("within the mesh", () => {
