@@ -158,7 +158,7 @@ const errorMap: z.core.$ZodErrorMap = (issue) => {
       return `must be ${nameOfType(issue.expected)}, not ${describe(issue.input)}${hint(issue.inst, issue.input)}`;
     case "invalid_value":
       if (issue.input === undefined) return "is missing";
-      return `must be ${issue.values.map(String).join(" or ")}, not ${describe(issue.input)}`;
+      return `must be ${issue.values.map((one) => String(one) || '""').join(" or ")}, not ${describe(issue.input)}`;
     case "invalid_key":
       return issue.issues[0]?.message;
     case "too_big":

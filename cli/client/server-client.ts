@@ -108,6 +108,8 @@ export interface ResourceFilter {
   readonly kind?: string;
   readonly namespace?: string;
   readonly name?: string;
+  /** Also requests ListResponse.statuses. */
+  readonly status?: "1";
 }
 
 export class ServerClient {

@@ -155,7 +155,7 @@ interface Filtered {
     | undefined;
 }
 /** The fields common to all five Gateway API route kinds. */
-interface AttachedRoute {
+export interface AttachedRoute {
   readonly parentRefs?: readonly ParentRefSpec[] | undefined;
   readonly rules?:
     | readonly (Filtered & {
@@ -195,7 +195,10 @@ function parentProblem(ref: ParentRefSpec, own: NamespaceView): string | undefin
   return `must name by sectionName a listener of Gateway ${namespace}/${name} whose allowedRoutes choose namespace ${own.name}, and not all namespaces`;
 }
 
-function* backendsOf({ rules = [] }: AttachedRoute): Iterable<readonly [string, BackendRefSpec]> {
+/** Every backend reference of a route, including those of mirrors, with its path. */
+export function* backendsOf({
+  rules = [],
+}: AttachedRoute): Iterable<readonly [string, BackendRefSpec]> {
   for (const [i, rule] of rules.entries()) {
     yield* mirrorsOf(rule, `spec.rules[${i}]`);
     for (const [j, ref] of (rule.backendRefs ?? []).entries()) {

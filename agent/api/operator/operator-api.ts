@@ -1,7 +1,9 @@
 // Request and response types of the config server's operator API: JSON over HTTPS with
 // `Authorization: Bearer OPERATOR_TOKEN`. Every response other than 2xx carries an ApiError
 // (agent/api/session/session.ts).
+
 import type { Problem } from "../../base/result.ts";
+import type { GatewayApiStatus } from "../gateway-api/status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
 import type { FailClosedResource } from "../session/session.ts";
 import type { AuditRecord } from "./audit.ts";
@@ -43,6 +45,8 @@ export interface ValidateResponse {
 export interface ListResponse {
   readonly version: number;
   readonly resources: readonly ResourceDocument[];
+  /** With `?status=1`: the status of each Gateway API resource that has one, by refOf(). */
+  readonly statuses?: Readonly<Record<string, GatewayApiStatus>>;
 }
 
 /** DELETE /v1/resources/:apiVersion/:kind/:namespace/:name, apiVersion URL-encoded; 404 `not_found` if it is not there. */

@@ -1,4 +1,5 @@
 // Implements `meshctl describe`: shows one resource with its current warnings and recent changes.
+import type { GatewayApiStatus } from "../../../agent/api/gateway-api/status.ts";
 import { kindOf, namespaceFor, typeOf } from "../../../agent/api/kinds.ts";
 import type { AuditRecord } from "../../../agent/api/operator/audit.ts";
 import { titleOf } from "../../../agent/api/resource.ts";
@@ -17,6 +18,7 @@ import {
   withServer,
 } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
+import { conditionTable, statusIn } from "../../output/gateway-api-status.ts";
 import { clean, cleanLines, print, tableText, yamlText } from "../../output/output.ts";
 import { isServiceWord, parseKind, splitTarget } from "../kinds.ts";
 import { describeService } from "./services.ts";
@@ -34,7 +36,7 @@ export const addDescribe: AddCommand = (program, cli) => {
     .command("describe")
     .summary("show a resource with its warnings and recent changes")
     .description(
-      "Shows a resource's metadata and spec, the server's current warnings about it, and its latest changes from the audit log. For a service, it shows the endpoint count and the recent traffic. `meshctl get --help` lists the kinds.",
+      "Shows a resource's metadata and spec, the status conditions of a Gateway API resource, the server's current warnings about it, and its latest changes from the audit log. For a service, it shows the endpoint count and the recent traffic. `meshctl get --help` lists the kinds.",
     )
     .argument("<kind>", "kind of the resource, or KIND/NAME")
     .argument("[name]", "name of the resource")
@@ -66,8 +68,8 @@ async function describeResource(
   const kind = parseKind(word);
   const namespace = namespaceFor(kind, name, options.namespace);
   const client = clientOf(cli, options);
-  const { resources } = await client.list({ kind: typeOf(kind).kind, namespace, name });
-  const resource = resources.find((one) => kindOf(one) === kind);
+  const listed = await client.list({ kind: typeOf(kind).kind, namespace, name, status: "1" });
+  const resource = listed.resources.find((one) => kindOf(one) === kind);
   if (resource === undefined)
     throw new CommandFailure(
       `there is no ${kind} ${namespace}/${name}`,
@@ -79,7 +81,8 @@ async function describeResource(
     client.audit(AUDIT_READ_MAX, { text: title }),
   ]);
   const changes = records.filter(({ action }) => `${action} `.includes(` ${title} `));
-  const description = { resource, problems, changes: changes.slice(0, CHANGES_MAX) };
+  const status = statusIn(listed, resource);
+  const description = { resource, status, problems, changes: changes.slice(0, CHANGES_MAX) };
   const { terminal } = cli;
   if (options.output === "table") terminal.out(await descriptionText(description));
   else await print(terminal, options.output, description, () => metadataTable(resource));
@@ -101,10 +104,11 @@ const metadataTable = (resource: ResourceDocument) => {
 
 async function descriptionText(description: {
   readonly resource: ResourceDocument;
+  readonly status: GatewayApiStatus | undefined;
   readonly problems: readonly Problem[];
   readonly changes: readonly AuditRecord[];
 }): Promise<string> {
-  const { resource, problems, changes } = description;
+  const { resource, status, problems, changes } = description;
   const { problemText } = await import("../../../agent/api/problem-text.ts");
   const rows = changes.map(({ atMs, version, user, action, changes: fields = [] }) => [
     new Date(atMs).toISOString().slice(0, 19),
@@ -115,6 +119,7 @@ async function descriptionText(description: {
   const columns = ["time", "version", "operator", "change"];
   const sections = Object.entries({
     Spec: cleanLines((await yamlText(resource.spec)).trimEnd()),
+    ...(status && { Conditions: await tableText(conditionTable(status), false) }),
     Warnings: problems.map((one) => clean(problemText(one))).join("\n") || "none",
     Changes: await tableText({ columns, rows, empty: "none in the audit log" }, false),
   }).map(([heading, text]) => `${heading}:\n${text.replace(/^/gm, "  ")}`);

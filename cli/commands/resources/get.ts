@@ -1,5 +1,6 @@
 // Implements `meshctl get`: lists stored resources.
 import { type Kind, kindOf, typeOf } from "../../../agent/api/kinds.ts";
+import type { ListResponse } from "../../../agent/api/operator/operator-api.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { summaryOf } from "../../../agent/api/summary.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
@@ -14,6 +15,7 @@ import {
 } from "../../client/command-context.ts";
 import type { ResourceFilter } from "../../client/server-client.ts";
 import { examples } from "../../help/help.ts";
+import { statusIn, statusText, withStatus } from "../../output/gateway-api-status.ts";
 import { print, yamlText } from "../../output/output.ts";
 import { isServiceWord, KINDS_TEXT, parseKind, splitTarget } from "../kinds.ts";
 import { getServices } from "./services.ts";
@@ -27,7 +29,7 @@ export const addGet: AddCommand = (program, cli) => {
     .command("get")
     .summary("list resources")
     .description(
-      `Lists stored resources. KIND is \`all\`, or a kind's name, plural or short name. With \`services\` (svc), it lists the services that those resources and the discovery sources declare. The kinds are: ${KINDS_TEXT}.`,
+      `Lists stored resources. KIND is \`all\`, or a kind's name, plural or short name. Gateway API resources also show their status conditions. With \`services\` (svc), it lists the services that those resources and the discovery sources declare. The kinds are: ${KINDS_TEXT}.`,
     )
     .argument("<kind>", "kind of the resources, KIND/NAME or `all`")
     .argument("[name]", "show only the resource with this name")
@@ -54,24 +56,25 @@ async function get(
   const [word, name] = splitTarget(first, second);
   if (isServiceWord(word)) return getServices(cli, name, options);
   const { only, ...filter } = filterOf(word, name, options);
-  const { resources: found } = await clientOf(cli, options).list(filter);
-  const resources = found.filter((doc) => only === undefined || kindOf(doc) === only);
+  const listed = await clientOf(cli, options).list({ ...filter, status: "1" });
+  const resources = listed.resources.filter((doc) => only === undefined || kindOf(doc) === only);
   if (name !== undefined && resources.length === 0)
     throw new CommandFailure(
       `there is no ${word} ${name}${options.namespace ? ` in ${options.namespace}` : ""}`,
       "`meshctl get all` lists all resources",
     );
+  const items = resources.map((doc) => withStatus(doc, statusIn(listed, doc)));
   // A single named resource is printed as is, and several in a form that `apply` accepts.
   if (options.output === "yaml") {
-    const texts = await Promise.all(resources.map((doc) => yamlText(doc)));
+    const texts = await Promise.all(items.map((doc) => yamlText(doc)));
     if (texts.length > 0) cli.terminal.out(texts.join("---\n").trimEnd());
     return;
   }
   const value =
     name !== undefined && resources.length === 1
-      ? resources[0]
-      : { apiVersion: "v1", kind: "List", items: resources };
-  await print(cli.terminal, options.output, value, () => tableOf(resources));
+      ? items[0]
+      : { apiVersion: "v1", kind: "List", items };
+  await print(cli.terminal, options.output, value, () => tableOf(resources, listed));
 }
 
 function filterOf(
@@ -90,13 +93,19 @@ function filterOf(
   return { ...wanted, ...where, ...(name === undefined ? {} : { name }) };
 }
 
-const tableOf = (resources: readonly ResourceDocument[]) => ({
-  columns: ["kind", "namespace", "name", "summary"],
-  rows: resources.map((doc) => [
-    doc.kind,
-    doc.metadata.namespace,
-    doc.metadata.name,
-    summaryOf(doc),
-  ]),
-  empty: "no resources",
-});
+/** The last column appears only if some resource has a status. */
+function tableOf(resources: readonly ResourceDocument[], listed: ListResponse) {
+  const statuses = resources.map((doc) => statusIn(listed, doc));
+  const last = (text: string): string[] => (statuses.some(Boolean) ? [text] : []);
+  return {
+    columns: ["kind", "namespace", "name", "summary", ...last("status")],
+    rows: resources.map((doc, i) => [
+      doc.kind,
+      doc.metadata.namespace,
+      doc.metadata.name,
+      summaryOf(doc),
+      ...last(statuses[i] === undefined ? "-" : statusText(statuses[i])),
+    ]),
+    empty: "no resources",
+  };
+}

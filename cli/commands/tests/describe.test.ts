@@ -5,6 +5,13 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { KIND_NAMES, KINDS } from "../../../agent/api/kinds.ts";
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
+import {
+  gateway,
+  HTTP,
+  namespace,
+  rules,
+  to,
+} from "../../../test/support/gateway/gateway-api-yaml.ts";
 import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
 import { parseKind } from "../kinds.ts";
 
@@ -59,6 +66,40 @@ test("get svc lists the services, and describe svc shows one", async () => {
   expect(JSON.parse((await run("get service/web -o json")).out)).toMatchObject([{ name: "web" }]);
   expect((await run("get svc -n other")).out).toStartWith("no services");
   expect((await run("describe svc web")).out).toMatch(/^endpoints +1$/m);
+});
+
+test("get and describe show the conditions of Gateways and routes, and apply accepts that output", async () => {
+  await run("apply -f -", gateway(HTTP) + rules(to("web", "absent")));
+  expect((await run("get gtw")).out).toContain(
+    "Accepted, Programmed=False (NoResources), ResolvedRefs",
+  );
+  expect((await run("get httproutes")).out).toContain(
+    "Accepted, ResolvedRefs=False (BackendNotFound)",
+  );
+  expect((await run("describe httproute web")).out).toMatch(
+    /Conditions:\n.*\n.*\n +Gateway public +ResolvedRefs +False +BackendNotFound +spec.rules\[0\].backendRefs\[1\]/,
+  );
+  expect((await run("describe gtw public")).out).toMatch(
+    /listener http \(routes: 1\) +Accepted +True/,
+  );
+  const { out: yaml } = await run("get httproute web -o yaml");
+  expect(yaml).toContain("status:\n  parents:");
+  expect((await run("apply -f -", yaml)).out).toContain("unchanged");
+  await mesh.declare("vm1", "absent");
+  expect((await run("get httproutes")).out).toMatch(/Accepted, ResolvedRefs$/m);
+});
+
+test("a Namespace is applied, listed, described and deleted by its name alone", async () => {
+  expect((await run("apply -f -", namespace("team", "tier: web"))).out).toMatch(
+    /Namespace +team +team +created/,
+  );
+  expect((await run("get ns")).out).toContain("tier=web");
+  expect((await run("describe ns team")).out).toMatch(/^labels +tier=web$/m);
+  expect((await run("apply -f -", (await run("get ns team -o yaml")).out)).out).toContain(
+    "unchanged",
+  );
+  expect((await run("delete ns team")).exitCode).toBe(0);
+  expect((await run("get namespaces")).out).toStartWith("no resources");
 });
 
 test("every short name in the table of kinds selects its kind", () => {

@@ -24,6 +24,7 @@ import { writerCheck } from "../../auth/writer-rules.ts";
 import type { ApplyRequest, Refusal } from "../../changes/mesh.ts";
 import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
 import { WORK_MAX, WorkLimit } from "../../changes/work-limit.ts";
+import { hasStatus, statusesOf } from "../../diagnose/gateway-api/statuses.ts";
 import type { EditCheck } from "../../model/edits.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
 import type { HostStatusDeps } from "../../push/host-statuses.ts";
@@ -212,7 +213,8 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
     )
     .get("/v1/resources", async (c) => {
       const { kind, namespace, name } = c.req.query();
-      const { version, resources } = await store.state();
+      const state = await store.state();
+      const { version, resources } = state;
       const chosen = resources
         .map(({ document }) => document)
         .filter(
@@ -222,7 +224,8 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
             (name === undefined || document.metadata.name === name),
         );
       const visible = isAdmin(c.get("roles")) ? chosen : chosen.map(withoutProviderHeaders);
-      return c.json({ version, resources: visible } satisfies ListResponse);
+      const more = c.req.query("status") === "1" ? await statusesFor(chosen, state, deps) : {};
+      return c.json({ version, resources: visible, ...more } satisfies ListResponse);
     })
     .delete("/v1/resources/:apiVersion/:kind/:namespace/:name", async (c) => {
       const roles = c.get("roles");
@@ -233,6 +236,16 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
       const { epoch, version } = removed.value;
       return c.json({ epoch, version } satisfies DeleteResponse);
     });
+}
+
+async function statusesFor(
+  documents: ListResponse["resources"],
+  state: MeshState,
+  { hub, meshSessions }: OperatorRoutesDeps,
+): Promise<Pick<ListResponse, "statuses">> {
+  if (!documents.some(hasStatus)) return {};
+  const { hosts } = await meshSessions.statuses(state);
+  return hub.latest ? { statuses: statusesOf(documents, hub.latest.facts, state, hosts) } : {};
 }
 
 function meshRoutes(deps: OperatorRoutesDeps) {

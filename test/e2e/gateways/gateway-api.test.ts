@@ -25,7 +25,10 @@ spec:
   process: { uid: ${UID.chat} }
   services:
     - { name: calls, ports: [{ port: 80, targetPort: ${PEERS.grpc} }] }
-    - { name: vault, ports: [{ port: 443, targetPort: ${SECURE.one}, protocol: HTTPS }] }
+    - name: vault
+      ports:
+        - { name: one, port: 443, targetPort: ${SECURE.one}, protocol: HTTPS }
+        - { name: two, port: 444, targetPort: ${SECURE.two}, protocol: HTTPS }
 ---
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -90,6 +93,14 @@ spec:
   rules: [{ backendRefs: [{ name: vault, port: 443 }] }]
 ---
 apiVersion: gateway.networking.k8s.io/v1
+kind: GRPCRoute
+metadata: { name: secured }
+spec:
+  parentRefs: [{ name: public }]
+  hostnames: [h2.test]
+  rules: [{ backendRefs: [{ name: vault, port: 444 }] }]
+---
+apiVersion: gateway.networking.k8s.io/v1
 kind: TCPRoute
 metadata: { name: secured }
 spec:
@@ -126,6 +137,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
     await resolver.run((kit, address) => kit.serveNames(address, "192.0.2.77"), ADDRESS.b);
     await serve("grpc-peer", "serve", `${PEERS.grpc}`);
     await serve("tls-backend", `${SECURE.one}`, "vault", certificate, `${directory}/vault.key`);
+    await serve("tls-backend", `${SECURE.two}`, "h2", certificate, `${directory}/vault.key`, "h2");
     const files = ["--cert", certificate, "--key", `${directory}/vault.key`];
     await mesh.meshctl("secret", "create", "shop", ...files);
     await mesh.apply(`${RESOURCES}---${GATEWAY}`);
@@ -153,6 +165,12 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
     expect(await call("gone")).toMatchObject({ code: 12 });
   });
 
+  test("is reported as Programmed, and all its routes as accepted and resolved", async () => {
+    const stdout = await mesh.meshctl("get", "all");
+    expect(stdout).toMatch(/^Gateway .* Accepted, Programmed, ResolvedRefs$/m);
+    expect(stdout.match(/^[A-Z]+Route .* Accepted, ResolvedRefs$/gm)).toHaveLength(5);
+  });
+
   test("passes TLS through by SNI, according to its TLSRoute", async () => {
     const trusted = ["--cacert", certificate];
     await eventually("the HTTPS server responds", async () => {
@@ -178,6 +196,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
     await eventually("the HTTPS server responds", async () => {
       return (await get("http://secured.test/")) === "vault b.vault.test\n 200";
     });
+    expect(await get("http://h2.test/")).toBe("h2 b.vault.test\n 200");
     const SIZE_ONLY = ["-o", "/dev/null", "-w", "%{size_download} %{http_code}"];
     for (const port of [80, 7443])
       expect(await get(`http://secured.test:${port}/size/20000000`, ...SIZE_ONLY)).toBe(

@@ -9,7 +9,7 @@ import { type GatewayPort, gatewayPort } from "../../gateway-ports.ts";
 import type { GatewaySettings, InboundPort, LocalWorkload } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
 import { labelsMatch } from "../../match/labels.ts";
-import type { ProblemList } from "../inputs/rule.ts";
+import type { ProblemList, Rejection } from "../inputs/rule.ts";
 import { serverOf } from "../routes/listener-tls.ts";
 import { listenersOf, serves } from "../routes/listeners.ts";
 import {
@@ -23,31 +23,51 @@ import {
 } from "./gateway-servers.ts";
 
 export function compileGateways(deps: GatewaysDeps): GatewayPort[] {
-  const ports: GatewayPort[] = [];
-  /** The Workload that serves each address and port. */
-  const owners = new Map<string, string>();
-  deps.workloads.forEach((workload, index) => {
-    const { selector } = workload;
-    if (selector.is !== "agent") return;
-    for (const [socket, servers] of serversBySocket(workload, deps)) {
-      const other = owners.get(socket);
-      const [first] = servers;
-      if (first === undefined) continue;
-      if (other === undefined) {
-        owners.set(socket, `${workload.namespace}/${workload.name}`);
-        ports.push(compilePort(index, workload, selector, [first, ...servers.slice(1)], deps));
-      } else
-        deps.problems.warn(
-          first.gateway.title,
-          pathOf(first, "number"),
-          `is already served by Workload ${other} on ${deps.host.name}, so ${workload.namespace}/${workload.name} does not serve it`,
-        );
-    }
-  });
-  return ports;
+  const agents = deps.workloads.flatMap((workload, index) =>
+    workload.selector.is === "agent" ? { ...workload, index, settings: workload.selector } : [],
+  );
+  return socketsOf(agents, deps).map(({ workload, servers }) =>
+    compilePort(workload.index, workload, workload.settings, servers, deps),
+  );
 }
 
-function serversBySocket(workload: LocalWorkload, deps: GatewaysDeps): Map<string, Server[]> {
+type GatewayWorkload = Pick<LocalWorkload, "name" | "namespace" | "labels">;
+type SocketDeps = Pick<GatewaysDeps, "sources" | "grants" | "problems"> & {
+  readonly host: { readonly name: string };
+};
+type Servers = readonly [Server, ...Server[]];
+
+/**
+ * Assigns each address and port of a host to the first of its gateway Workloads that wants it.
+ * Warns about the servers that are left out.
+ */
+export function socketsOf<W extends GatewayWorkload>(
+  workloads: readonly W[],
+  deps: SocketDeps,
+): { readonly workload: W; readonly servers: Servers }[] {
+  const sockets = new Map<string, { readonly workload: W; readonly servers: Servers }>();
+  for (const workload of workloads)
+    for (const [socket, [first, ...others]] of serversBySocket(workload, deps)) {
+      const owner = sockets.get(socket)?.workload;
+      if (first === undefined) continue;
+      if (owner === undefined)
+        sockets.set(socket, { workload, servers: withSameProtocol(first, others, deps.problems) });
+      else
+        for (const server of [first, ...others])
+          deps.problems.warn(
+            server.gateway.title,
+            pathOf(server, "number"),
+            `is already served by Workload ${owner.namespace}/${owner.name} on ${deps.host.name}, so ${workload.namespace}/${workload.name} does not serve it`,
+            rejectionOf(server, "PortUnavailable"),
+          );
+    }
+  return [...sockets.values()];
+}
+
+const rejectionOf = ({ listener }: Server, reason: Rejection["reason"]): Rejection | undefined =>
+  listener && { part: listener.spec, reason };
+
+function serversBySocket(workload: GatewayWorkload, deps: SocketDeps): Map<string, Server[]> {
   const bySocket = new Map<string, Server[]>();
   const istio = deps.sources.Gateway.filter(({ spec }) =>
     labelsMatch(spec.selector ?? {}, workload.labels),
@@ -75,7 +95,7 @@ function addressOf({ spec: { bind } }: Server): string | undefined {
 }
 
 /** The listeners of Gateway API Gateways, as servers. */
-const listeningServers = (workload: LocalWorkload, deps: GatewaysDeps): Server[] =>
+const listeningServers = (workload: GatewayWorkload, deps: SocketDeps): Server[] =>
   deps.sources.KubernetesGateway.filter((gateway) => serves(workload, gateway))
     .flatMap((gateway) => listenersOf(gateway, deps.problems))
     .filter(({ spec }) => spec.protocol !== "UDP") // Compiled in udp-gateways.ts.
@@ -109,32 +129,47 @@ function warnAboutDuplicateHosts(servers: readonly Server[], problems: ProblemLi
       owners.set(host, first);
       if (first === server) continue;
       const reason = `has ${host}, which port ${server.spec.port.number} already serves by ${serverPath(first)} of ${first.gateway.title}`;
-      problems.warn(server.gateway.title, serverPath(server), reason);
+      problems.warn(
+        server.gateway.title,
+        serverPath(server),
+        reason,
+        rejectionOf(server, "HostnameConflict"),
+      );
     }
   }
 }
 
 /** Servers on one port share it, even across Gateways. The first server determines the protocol. */
+function withSameProtocol(
+  first: Server,
+  others: readonly Server[],
+  problems: ProblemList,
+): Servers {
+  const { spec, gateway } = first;
+  const alike = others.filter((server) => {
+    const isAlike = kindOf(server.spec) === kindOf(spec);
+    if (!isAlike)
+      problems.warn(
+        server.gateway.title,
+        pathOf(server, "protocol"),
+        `is not served: port ${spec.port.number} already has protocol ${spec.port.protocol} in ${gateway.title}`,
+        rejectionOf(server, "ProtocolConflict"),
+      );
+    return isAlike;
+  });
+  if (kindOf(spec) === "tls") warnAboutDuplicateHosts([first, ...alike], problems);
+  return [first, ...alike];
+}
+
 function compilePort(
   index: number,
   workload: LocalWorkload,
   settings: GatewaySettings,
-  servers: readonly [Server, ...Server[]],
+  servers: Servers,
   deps: GatewaysDeps,
 ): GatewayPort {
   const [{ spec }] = servers;
   const kind = kindOf(spec);
-  const alike = servers.filter((server) => {
-    const isAlike = kindOf(server.spec) === kind;
-    if (!isAlike)
-      deps.problems.warn(
-        server.gateway.title,
-        pathOf(server, "protocol"),
-        `is not served: port ${spec.port.number} already has protocol ${spec.port.protocol} in ${servers[0].gateway.title}`,
-      );
-    return isAlike;
-  });
-  if (kind === "tls") warnAboutDuplicateHosts(alike, deps.problems);
   const address = addressOf(servers[0]);
   const at: InboundPort = {
     ...gatewayPort(spec.port.number, settings),
@@ -146,7 +181,7 @@ function compilePort(
     ...(address === undefined ? {} : { address }),
     at,
     ...(settings.hasProxyHeader === true ? { hasProxyHeader: true } : {}),
-    serves: SERVES[kind](alike, workload, deps),
-    ...meshServersOf(alike, workload, deps),
+    serves: SERVES[kind](servers, workload, deps),
+    ...meshServersOf(servers, workload, deps),
   };
 }

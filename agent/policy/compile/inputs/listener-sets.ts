@@ -2,15 +2,13 @@
 import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
 import type { ListenerSetSpec } from "../../../api/gateway-api/listener-set.ts";
 import { type NamespaceLabels, selectsNamespace } from "./namespace-selector.ts";
+import type { ProblemList } from "./rule.ts";
 
 interface Resource<Spec> {
   readonly name: string;
   readonly namespace: string;
   readonly title: string;
   readonly spec: Spec;
-}
-interface Problems {
-  warn(document: string, path: string, reason: string): void;
 }
 
 /** A Gateway API Gateway with its ListenerSets, in order of precedence. */
@@ -25,15 +23,19 @@ export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
   gateways: readonly Gateway[],
   sets: readonly Resource<ListenerSetSpec>[],
   labelsOf: NamespaceLabels,
-  problems: Problems,
+  problems: Pick<ProblemList, "warn">,
 ): (Omit<Gateway, "spec"> & { readonly spec: WholeGateway })[] {
   const attached = new Map<Gateway, Resource<ListenerSetSpec>[]>();
   for (const set of sets) {
-    const { name, namespace = set.namespace } = set.spec.parentRef;
+    const part = set.spec.parentRef;
+    const { name, namespace = set.namespace } = part;
     const called = `Gateway ${namespace}/${name}`;
     const parent = gateways.find((one) => one.name === name && one.namespace === namespace);
     if (parent === undefined)
-      problems.warn(set.title, "spec.parentRef.name", `means ${called}: there is none`);
+      problems.warn(set.title, "spec.parentRef.name", `means ${called}: there is none`, {
+        part,
+        reason: "ParentNotAccepted",
+      });
     else if (acceptsSets(parent, set.namespace, labelsOf))
       attached.set(parent, [...(attached.get(parent) ?? []), set]);
     else
@@ -41,6 +43,7 @@ export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
         set.title,
         "spec.parentRef",
         `names ${called}, which accepts no ListenerSets from namespace ${set.namespace}: allow them in its allowedListeners`,
+        { part, reason: "NotAllowed" },
       );
   }
   return gateways.map((gateway) => {

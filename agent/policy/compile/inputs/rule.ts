@@ -1,5 +1,6 @@
 // A resource as the compiler sees it, and the list that collects compile errors.
 
+import type { RejectionReason } from "../../../api/gateway-api/status.ts";
 import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
 import type { FailClosedResource } from "../../../api/session/session.ts";
 import type { Problem } from "../../../base/result.ts";
@@ -16,6 +17,13 @@ export interface Rule<Spec> {
   readonly status?: RolloutStatus | undefined;
   /** The spec is the fail-closed form of a resource that this build supports only in part. */
   readonly isFailClosed?: true;
+}
+
+/** Marks a warning that the status of a Gateway API resource reports too. */
+export interface Rejection {
+  /** The object within the spec that has no effect, such as a listener or a reference. */
+  readonly part: object;
+  readonly reason: RejectionReason;
 }
 
 /**
@@ -43,7 +51,8 @@ export class ProblemList {
       });
   }
 
-  warn(document: string, path: string, reason: string): void {
+  /** Only the server's subclass uses `_rejection` (registry/diagnose/gateway-api/conditions.ts). */
+  warn(document: string, path: string, reason: string, _rejection?: Rejection): void {
     const key = `${document} ${path} ${reason}`;
     if (this.#warnings >= PROBLEMS_MAX || this.#problems.has(key)) return;
     this.#warnings++;

@@ -1,5 +1,6 @@
 // Attaches Gateway API routes to listeners and Services, and determines their hosts. Warns about
 // references that attach to nothing.
+import type { RejectionReason } from "../../../api/gateway-api/status.ts";
 import { GATEWAY_API_GROUP, type ParentRefSpec } from "../../../api/schema/route-refs.ts";
 import { namespaceOf } from "../../match/exported.ts";
 import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
@@ -7,7 +8,7 @@ import { type NamespaceLabels, namespaceLabels } from "../inputs/namespace-selec
 import type { RouteKind } from "../inputs/reference-grants.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
-import type { ServiceSource } from "../services/services.ts";
+import type { PortSource, ServiceSource } from "../services/services.ts";
 import { acceptsKind, acceptsNamespace, type Listener, listenersOf } from "./listeners.ts";
 
 /** Fields that all kinds of routes have. */
@@ -34,6 +35,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
   readonly #listeners = new Map<string, readonly Listener[]>();
   /** For each namespace, the services of other namespaces to which its routes are attached. */
   readonly #consumed = new Map<string, Set<number>>();
+  readonly #consumerRefs = new Set<ParentRefSpec>();
   readonly #deps: AttachedDeps;
   readonly #labelsOf: NamespaceLabels;
 
@@ -82,6 +84,11 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     return consumed.has(this.#deps.services[service]?.within ?? service);
   }
 
+  /** True if the reference attaches its route to a service of another namespace. */
+  isConsumerOf(ref: ParentRefSpec): boolean {
+    return this.#consumerRefs.has(ref);
+  }
+
   #attach(route: Route<Spec>, ref: ParentRefSpec, path: string): void {
     const { group = GATEWAY_API_GROUP, kind = "Gateway" } = ref;
     const isSet = kind === "ListenerSet" || (kind === "XListenerSet" && group === OLDER_GROUP);
@@ -97,6 +104,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
         route.title,
         `${path}.kind`,
         `is ${kind} of group "${group}", which cannot be a route's parent: name a Gateway, a ListenerSet or a ServiceEntry, or a Service with \`group: ""\``,
+        { part: ref, reason: "NoMatchingParent" },
       );
   }
 
@@ -107,28 +115,38 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     ref: ParentRefSpec,
     path: string,
   ): void {
-    const { problems } = this.#deps;
+    const reject = (reason: RejectionReason, at: string, text: string): void =>
+      this.#deps.problems.warn(route.title, at, text, { part: ref, reason });
     const name = `${kind} ${ref.namespace ?? route.namespace}/${ref.name}`;
     const all = this.#listeners.get(name);
     if (all === undefined) {
       const missing = kind === "Gateway" ? "there is none" : "no Gateway serves one";
-      const reason = `means ${name} of ${GATEWAY_API_GROUP}: ${missing}`;
-      problems.warn(route.title, `${path}.name`, reason);
+      reject(
+        "NoMatchingParent",
+        `${path}.name`,
+        `means ${name} of ${GATEWAY_API_GROUP}: ${missing}`,
+      );
       return;
     }
     if (all.length === 0) {
-      problems.warn(
-        route.title,
+      reject(
+        "NoMatchingParent",
         `${path}.name`,
         `means ${name}, none of whose listeners is served`,
       );
       return;
     }
     let left = all;
-    for (const [accepts, at, reason] of conditions(route, ref, path, name, this.#labelsOf)) {
+    for (const [accepts, reason, at, textOf] of conditions(
+      route,
+      ref,
+      path,
+      name,
+      this.#labelsOf,
+    )) {
       const next = left.filter(accepts);
       if (next.length === 0) {
-        problems.warn(route.title, at, reason(left));
+        reject(reason, at, textOf(left));
         return;
       }
       left = next;
@@ -159,18 +177,27 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     const { namespace = route.namespace } = to;
     const title = `${kind} ${namespace}/${to.name}`;
     const found = names.flatMap((name) => hosts.find(name, namespace) ?? []);
-    const having = found.filter((index) =>
-      services[index]?.ports.some(
+    const portsOf = (index: number) =>
+      (services[index]?.ports ?? []).filter(
         (one) => isWanted(to.port, one.port) && isWanted(to.sectionName, one.name),
-      ),
-    );
+      );
+    const having = found.filter((index) => portsOf(index).length > 0);
+    const reject = (reason: RejectionReason, at: string, text: string): void =>
+      problems.warn(route.title, at, text, { part: to, reason });
     if (found.length === 0)
-      problems.warn(route.title, `${path}.name`, `means ${title}: there is none`);
+      reject("NoMatchingParent", `${path}.name`, `means ${title}: there is none`);
     else if (having.length === 0)
-      problems.warn(route.title, path, `names a port that ${title} does not have`);
+      reject("NoMatchingParent", path, `names a port that ${title} does not have`);
+    else if (!having.flatMap(portsOf).some(ROUTES_PORT[route.kind]))
+      reject(
+        "UnsupportedValue",
+        path,
+        `names no port of ${title} whose protocol ${route.kind}s can route`,
+      );
     for (const index of having) {
       this.#byService.set(index, [...(this.#byService.get(index) ?? []), { route, to }]);
       if (services[index]?.namespace === route.namespace) continue;
+      this.#consumerRefs.add(to);
       const consumed = this.#consumed.get(route.namespace) ?? new Set();
       this.#consumed.set(route.namespace, consumed.add(index));
     }
@@ -193,14 +220,25 @@ export function routesForClient<R extends { readonly namespace: string }>(
   return { routes: isConsumer ? own : of(producer), isConsumer };
 }
 
+const mayBeHttp = ({ protocol }: PortSource): boolean => protocol === "http" || protocol === "auto";
+/** Whether a kind of route has an effect on a service's port. */
+const ROUTES_PORT: Readonly<Record<RouteKind, (port: PortSource) => boolean>> = {
+  HTTPRoute: mayBeHttp,
+  GRPCRoute: mayBeHttp,
+  TCPRoute: ({ protocol }) => protocol === "tcp" || protocol === "auto",
+  TLSRoute: ({ isTls }) => isTls === true,
+  UDPRoute: () => false,
+};
+
 /** The group of XListenerSet, which became ListenerSet. */
 const OLDER_GROUP = "gateway.networking.x-k8s.io";
 
 type Condition = readonly [
   accepts: (one: Listener) => boolean,
+  reason: RejectionReason,
   at: string,
   /** The warning to report if none of these listeners accepts the route. */
-  reason: (left: readonly Listener[]) => string,
+  textOf: (left: readonly Listener[]) => string,
 ];
 
 function conditions(
@@ -214,28 +252,33 @@ function conditions(
   return [
     [
       ({ spec }) => isWanted(ref.sectionName, spec.name),
+      "NoMatchingParent",
       `${path}.sectionName`,
       (left) =>
         `is ${ref.sectionName}, and the listeners of ${gateway} are ${left.map(({ spec }) => spec.name).join(", ")}`,
     ],
     [
       ({ spec }) => isWanted(ref.port, spec.port),
+      "NoMatchingParent",
       `${path}.port`,
       () => `is ${ref.port}, but ${gateway} has no matching listener on that port`,
     ],
     [
       (one) => acceptsKind(one, kind),
+      "NotAllowedByListeners",
       path,
       () => `names ${gateway}, whose listener does not accept the kind ${kind}`,
     ],
     [
       (one) => acceptsNamespace(one, namespace, labelsOf),
+      "NotAllowedByListeners",
       path,
       () =>
         `names ${gateway}, which accepts no routes from namespace ${namespace}: allow them in allowedRoutes of its listener`,
     ],
     [
       (one) => commonHosts(route, one).length > 0,
+      "NoMatchingListenerHostname",
       "spec.hostnames",
       (left) => `has no host in common with ${gateway}: ${left.map(({ host }) => host).join(", ")}`,
     ],

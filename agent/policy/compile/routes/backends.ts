@@ -1,4 +1,5 @@
 // Resolves the backend references of Gateway API routes to clusters.
+import type { RejectionReason } from "../../../api/gateway-api/status.ts";
 import type { BackendRefSpec } from "../../../api/schema/route-refs.ts";
 import { isExportedTo } from "../../match/exported.ts";
 import type { HostResolver } from "../../match/hosts.ts";
@@ -17,13 +18,13 @@ export interface BackendClient {
   readonly isConsumer?: boolean;
 }
 
-export interface BackendsDeps {
+export interface ResolverDeps {
   readonly services: readonly ServiceSource[];
   readonly hosts: HostResolver;
-  readonly clusters: Clusters;
   readonly grants: ReferenceGrants;
   readonly problems: ProblemList;
 }
+export type BackendsDeps = ResolverDeps & { readonly clusters: Clusters };
 
 export class Backends {
   readonly #deps: BackendsDeps;
@@ -42,32 +43,17 @@ export class Backends {
     path: string,
     { clientNamespace, gateway, isConsumer = false }: BackendClient,
   ): number | undefined {
-    const { clusters, services, problems } = this.#deps;
-    const service = this.#serviceOf(from, ref, path, isConsumer);
+    const service = resolveBackend(from, ref, path, isConsumer, this.#deps);
     if (service === undefined) return undefined;
-    const { port } = ref;
-    const isUdp = from.kind === "UDPRoute";
-    const found = clusters.find({
+    return this.#deps.clusters.find({
       service,
-      port,
-      isUdp,
+      port: ref.port,
+      isUdp: from.kind === "UDPRoute",
       subset: undefined,
       clientNamespace,
       gateway,
       isGrpc: from.kind === "GRPCRoute",
     });
-    const isThere = services[service]?.ports.some(
-      (one) => one.port === port && (one.protocol === "udp") === isUdp,
-    );
-    if (isThere !== true) {
-      const suiting = services[service]?.ports.filter((one) => (one.protocol === "udp") === isUdp);
-      const ports = suiting?.map((one) => one.port).join(", ") || "none";
-      const wanted = isUdp
-        ? "which is not a UDP port of the service"
-        : "which the service does not have";
-      problems.warn(from.title, `${path}.port`, `is ${port}, ${wanted}: ${ports}`);
-    }
-    return found;
   }
 
   /** The cluster of a rule without backends, which is the called Service itself. */
@@ -82,35 +68,63 @@ export class Backends {
       isGrpc,
     });
   }
+}
 
-  #serviceOf(
-    from: Referrer,
-    ref: BackendRefSpec,
-    path: string,
-    isConsumer: boolean,
-  ): number | undefined {
-    const { hosts, grants, problems, services } = this.#deps;
-    const { group = "", kind = "Service", name, namespace = from.namespace } = ref;
-    const warn = (field: string, reason: string): undefined => {
-      problems.warn(from.title, `${path}.${field}`, reason);
-    };
-    const isHost = group === "networking.istio.io" && kind === "Hostname";
-    if (!isHost && !(group === "" && kind === "Service"))
-      return warn(
-        "kind",
-        `is ${kind} of group "${group}": only Service and Hostname can be backends`,
-      );
-    const found = hosts.find(name, isHost ? from.namespace : namespace);
-    // GEP-1294: no grant is needed where the route exposes nothing. A consumer's clients could
-    // connect to the service directly, with the same identity.
-    const isReachable = isConsumer && isVisibleTo(from.namespace, services[found ?? -1]);
-    if (!isHost && !isReachable && !grants.allow(from, "Service", namespace, name))
-      return warn(
-        "namespace",
-        `is ${namespace}, where no ReferenceGrant lets ${from.kind}s of ${from.namespace} name Service ${name}`,
-      );
-    return found ?? warn("name", `means ${hosts.resolve(name, namespace)}, which does not exist`);
-  }
+/**
+ * Returns the index of the referenced service. Warns and returns undefined if it does not exist or
+ * is not permitted. A missing port only warns, because a client's own ServiceEntry may have it.
+ */
+export function resolveBackend(
+  from: Referrer,
+  ref: BackendRefSpec,
+  path: string,
+  isConsumer: boolean,
+  { hosts, grants, problems, services }: ResolverDeps,
+): number | undefined {
+  const { group = "", kind = "Service", name, namespace = from.namespace, port } = ref;
+  const reject = (reason: RejectionReason, field: string, text: string): undefined => {
+    problems.warn(from.title, `${path}.${field}`, text, { part: ref, reason });
+  };
+  const isHost = group === "networking.istio.io" && kind === "Hostname";
+  if (!isHost && !(group === "" && kind === "Service"))
+    return reject(
+      "InvalidKind",
+      "kind",
+      `is ${kind} of group "${group}": only Service and Hostname can be backends`,
+    );
+  const found = hosts.find(name, isHost ? from.namespace : namespace);
+  const service = services[found ?? -1];
+  // GEP-1294: no grant is needed where the route exposes nothing. A consumer's clients could
+  // connect to the service directly, with the same identity.
+  const isReachable = isConsumer && isVisibleTo(from.namespace, service);
+  if (!isHost && !isReachable && !grants.allow(from, "Service", namespace, name))
+    return reject(
+      "RefNotPermitted",
+      "namespace",
+      `is ${namespace}, where no ReferenceGrant lets ${from.kind}s of ${from.namespace} name Service ${name}`,
+    );
+  if (service === undefined)
+    return reject(
+      "BackendNotFound",
+      "name",
+      `means ${hosts.resolve(name, namespace)}, which does not exist`,
+    );
+  const missing = missingPortText(service, port, from.kind === "UDPRoute");
+  if (missing !== undefined) reject("BackendNotFound", "port", missing);
+  return found;
+}
+
+function missingPortText(
+  { ports }: ServiceSource,
+  port: number,
+  isUdp: boolean,
+): string | undefined {
+  const suiting = ports.flatMap((one) => ((one.protocol === "udp") === isUdp ? one.port : []));
+  if (suiting.includes(port)) return undefined;
+  const wanted = isUdp
+    ? "which is not a UDP port of the service"
+    : "which the service does not have";
+  return `is ${port}, ${wanted}: ${suiting.join(", ") || "none"}`;
 }
 
 /** Also true for a missing service, whose absence is then reported instead of a missing grant. */

@@ -100,16 +100,18 @@ interface CertificateRef {
 /** Checks the reference against the ReferenceGrants, and warns if it is not permitted. */
 export function isCertificateAllowed(
   from: Referrer,
-  { kind = "Secret", name, namespace: theirs = from.namespace }: CertificateRef,
+  ref: CertificateRef,
   path: string,
   grants: ReferenceGrants,
   problems: ProblemList,
 ): boolean {
+  const { kind = "Secret", name, namespace: theirs = from.namespace } = ref;
   if (grants.allow(from, kind, theirs, name)) return true;
   problems.warn(
     from.title,
     path,
     `is ${theirs}, where no ReferenceGrant lets ${from.kind}s of ${from.namespace} name ${kind} ${name}`,
+    { part: ref, reason: "RefNotPermitted" },
   );
   return false;
 }

@@ -30,26 +30,41 @@ export interface Listener {
  * Returns the Gateway's own listeners, then those of its sets. Conflicting listeners are dropped.
  */
 export function listenersOf(gateway: Rule<WholeGateway>, problems?: ProblemList): Listener[] {
+  const served: Listener[] = [];
+  for (const own of declaredListeners(gateway)) {
+    // A listener that loses to an earlier resource displaces no other listener of its own.
+    const left = own.filter((one) => !isDisplaced(one, served, problems));
+    served.push(...distinct(left, problems));
+  }
+  return served;
+}
+
+function isDisplaced(one: Listener, earlier: readonly Listener[], problems?: ProblemList): boolean {
+  const isTwin = ({ spec, host }: Listener): boolean =>
+    spec.port === one.spec.port && spec.protocol === one.spec.protocol && host === one.host;
+  const other = earlier.find((it) => isTwin(it) || sharesClients(one, it));
+  if (other === undefined) return false;
+  const [reason, text] = isTwin(other)
+    ? (["HostnameConflict", "has the same port, protocol and hostname"] as const)
+    : (["ProtocolConflict", `has protocol ${other.spec.protocol} on that port`] as const);
+  problems?.warn(
+    one.owner.title,
+    `spec.listeners[${one.at}]`,
+    `is not served: listener ${other.spec.name} of ${other.owner.title} ${text}`,
+    { part: one.spec, reason },
+  );
+  return true;
+}
+
+/** All listeners as written: one list for the Gateway, then one for each of its sets. */
+export function declaredListeners(gateway: Rule<WholeGateway>): Listener[][] {
   const { listeners, sets = [] } = gateway.spec;
-  const all = [
+  return [
     ownListeners(gateway, { ...gateway, kind: "Gateway" }, listeners),
     ...sets.map((set) =>
       ownListeners(gateway, { ...set, kind: "ListenerSet" }, set.spec.listeners),
     ),
-  ].flatMap((own) => distinct(own, problems));
-  const first = new Map<string, Listener>();
-  return all.filter((one) => {
-    const key = `${one.spec.port} ${one.spec.protocol} ${one.host}`;
-    const known = first.get(key) ?? one;
-    first.set(key, known);
-    if (known !== one)
-      problems?.warn(
-        one.owner.title,
-        `spec.listeners[${one.at}]`,
-        `is not served: listener ${known.spec.name} of ${known.owner.title} has the same port, protocol and hostname`,
-      );
-    return known === one;
-  });
+  ];
 }
 
 /**
@@ -63,6 +78,7 @@ const distinct = (own: readonly Listener[], problems?: ProblemList): Listener[] 
         one.owner.title,
         `spec.listeners[${one.at}]`,
         `is not served, nor is listener ${other.spec.name}: they conflict on port ${one.spec.port}`,
+        { part: one.spec, reason: "ProtocolConflict" },
       );
     return other === undefined;
   });
@@ -88,8 +104,10 @@ const ownListeners = (
     host: spec.hostname?.toLowerCase() ?? "*",
   }));
 
+export const CONTROLLER = "ironmesh.dev/gateway-controller";
 /** Istio's controller name is also accepted, so that a class written for Istio works unchanged. */
-const CONTROLLERS = ["ironmesh.dev/gateway-controller", "istio.io/gateway-controller"];
+export const isOwnController = (name: string): boolean =>
+  name === CONTROLLER || name === "istio.io/gateway-controller";
 /** The labels that Kubernetes puts on the workloads that serve a Gateway. */
 const NAME_LABEL = `${GATEWAY_API_GROUP}/gateway-name`;
 const CLASS_LABEL = `${GATEWAY_API_GROUP}/gateway-class-name`;
@@ -106,8 +124,8 @@ export function servedGateways(
   const own = KubernetesGateway.filter(({ title, spec: { gatewayClassName } }) => {
     const { controllerName } =
       GatewayClass.find((one) => one.name === gatewayClassName)?.spec ?? {};
-    if (controllerName === undefined || CONTROLLERS.includes(controllerName)) return true;
-    const reason = `is ${gatewayClassName}, whose GatewayClass has the controllerName ${controllerName}, so no host here serves it: write ${CONTROLLERS[0]} there`;
+    if (controllerName === undefined || isOwnController(controllerName)) return true;
+    const reason = `is ${gatewayClassName}, whose GatewayClass has the controllerName ${controllerName}, so no host here serves it: write ${CONTROLLER} there`;
     problems.warn(title, "spec.gatewayClassName", reason);
     return false;
   });
