@@ -12,8 +12,8 @@ import {
 } from "../../base/format/logged-call.ts";
 import { formatTime, unknownTimeSpecifier } from "../../base/format/time-format.ts";
 import { escapeJsonForTerminal } from "../../base/log.ts";
+import { GRPC_STATUSES } from "../../base/net/grpc-status.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { GRPC_STATUSES } from "../schema/grpc-status.ts";
 import { headerReader, withoutQuery } from "./call-filter.ts";
 
 /** Istio's default: https://istio.io/latest/docs/tasks/observability/logs/access-log/#default-access-log-format */

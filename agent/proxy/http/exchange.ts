@@ -34,7 +34,7 @@ import {
 } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
 import { type ResponseSink, ResponseWriter } from "./response-writer.ts";
-import { isForwardableStatus, isValidUpgrade } from "./tunnel.ts";
+import { isForwardableStatus, isValidUpgrade, type Upgrade } from "./tunnel.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 const UNAUTHORIZED = 401;
@@ -43,8 +43,6 @@ type State = "over" | "delayed" | "trying" | "responding";
 
 /** The downstream connection that an exchange serves. */
 export interface Downstream extends Requester, ResponseSink {
-  /** True once the current request has been received completely. */
-  readonly isRequestDone: boolean;
   /** Applies backpressure, because the upstream is not keeping up with the request. */
   pauseRequest(): void;
   resumeRequest(): void;
@@ -52,9 +50,9 @@ export interface Downstream extends Requester, ResponseSink {
   refuse(failure: Failure): void;
   /** Nothing more will be sent for this request. */
   responseDone(): void;
-  /** Called when `up` responded to `request` with a 101, whose head is bytes[..headEnd). */
+  /** Called when `up` responded with a 101, whose head is bytes[..headEnd). */
   becomeTunnel(
-    request: StoredView,
+    upgrade: Upgrade,
     upstream: HttpUpstream,
     up: Stream,
     bytes: Uint8Array,
@@ -248,12 +246,14 @@ export class Exchange implements Due, UpstreamListener {
     limit: number,
   ): void {
     const { sender, headView } = this.#context;
-    this.upgrade = head.isUpgrade ? storedView(headView, plan.changed) : undefined;
-    const room = headEnd === end ? limit : 0;
+    this.upgrade = head.isUpgrade ? storedView(headView) : undefined;
+    this.attempts.readHead(plan, head, this.connection.from);
+    const room = headEnd === end && head.bytes === bytes ? limit : 0; // a filter may have moved it
     const { web } = this.grpc;
     const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
     const until = web?.isText === true ? headEnd : stop; // its body is re-encoded
-    const cut = sender.writeRequest(head, fields, plan, bytes, headEnd, until, room, this.trace);
+    const all = this.grpc.isGrpc ? this.grpc.fieldsWithTimeout(fields, head, plan) : fields;
+    const cut = sender.writeRequest(head, all, plan, bytes, headEnd, until, room, this.trace);
     if (cut < 0) {
       this.connection.refuse(FAILURES.head_too_long);
       return;
@@ -261,7 +261,6 @@ export class Exchange implements Due, UpstreamListener {
     this.entry?.keepMadeId(sender.madeId);
     this.plan = plan;
     if (plan.version !== undefined) this.#counted.sent(plan.version, this.startMs);
-    this.attempts.computeHash(plan, head, this.connection.from);
     const delayMs = delayOf(plan, this.#context.deps.random);
     if (delayMs > 0) {
       this.state = "delayed";
@@ -339,6 +338,9 @@ export class Exchange implements Due, UpstreamListener {
       this.pace.continued(this.#context.nowMs());
       this.arm(this.pace.dueMs);
     }
+    // As in Envoy, a route's `remove` also applies to 103 Early Hints.
+    for (const { remove } of this.plan?.responseEdits ?? [])
+      for (const name of remove) head.drop(name.toLowerCase());
     if (!this.response.sendInterim(head, bytes, headEnd)) this.onInvalidResponse();
   }
 
@@ -369,9 +371,7 @@ export class Exchange implements Due, UpstreamListener {
       this.entry.responseStartMs = this.#context.recentMs;
       if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
     }
-    const { newCookie } = this.attempts;
-    const given = this.plan && this.#responseFields(this.plan, head);
-    const plan = newCookie === undefined ? given : withField(given, newCookie);
+    const plan = this.#responseFields(head);
     const { web } = this.grpc;
     const sent =
       web?.isTranslated === true
@@ -393,12 +393,16 @@ export class Exchange implements Due, UpstreamListener {
     return true;
   }
 
-  /** Returns the header edits of the route, followed by those of the filters. */
-  #responseFields({ response, filterResponse }: ForwardPlan, head: ResponseHead): FieldPlan {
+  /** Returns the header edits of the route, followed by those of the filters and the affinity cookie. */
+  #responseFields(head: ResponseHead): FieldPlan | undefined {
+    if (this.plan === undefined) return undefined;
+    const { response, filterResponse } = this.plan;
     const fields = response.late
       ? finishPlan(response, head, this.#responseInfo(head.status))
       : response;
-    return filterResponse === undefined ? fields : filterResponse(head, fields);
+    const filtered = filterResponse === undefined ? fields : filterResponse(head, fields);
+    const { newCookie } = this.attempts;
+    return newCookie === undefined ? filtered : withField(filtered, newCookie);
   }
 
   /** Sends bytes of a re-encoded response body. */
@@ -458,10 +462,18 @@ export class Exchange implements Due, UpstreamListener {
     }
     this.status = 101;
     this.state = "responding";
+    const fields = this.#responseFields(this.#context.responseHead);
     this.attempts.handOver();
     const stream = upstream.detach();
     this.#finish();
-    this.connection.becomeTunnel(upgrade, upstream, stream, bytes, headEnd, end);
+    this.connection.becomeTunnel(
+      { request: upgrade, fields },
+      upstream,
+      stream,
+      bytes,
+      headEnd,
+      end,
+    );
   }
 
   pauseResponse(): void {
@@ -508,7 +520,7 @@ export class Exchange implements Due, UpstreamListener {
       this.#try(this.plan);
       this.armNext();
     } else {
-      this.attempts.reportLoss();
+      this.attempts.reportTimeout(nowMs >= this.startMs + this.grpc.timeoutMs ? "client" : "route");
       this.giveUp(FAILURES.request_timeout);
     }
   }
@@ -534,7 +546,8 @@ export class Exchange implements Due, UpstreamListener {
     this.flags = isSpent ? withRetriesExhausted(failure.flag) : failure.flag;
     this.details = failure.details;
     const edits = finishEdits(this.plan?.responseEdits ?? [], this.#responseInfo(failure.status));
-    this.#sendReply(localReply(failure, fieldsOf(edits)));
+    const reply = localReply(failure, fieldsOf(edits));
+    this.#sendReply(this.plan?.filterReply?.(reply) ?? reply);
     this.#finish();
     this.connection.responseDone();
   }
@@ -564,6 +577,9 @@ export class Exchange implements Due, UpstreamListener {
    */
   abandon(isUndecided = false): void {
     if (this.state === "over" && !isUndecided) return;
+    // A gRPC client cancels at its deadline, a little before the agent's own timer fires.
+    if (this.#context.nowMs() > this.startMs + this.grpc.timeoutMs / 2)
+      this.attempts.reportTimeout("client");
     this.attempts.drop();
     this.flags = FAILURES.downstream_gone.flag;
     this.details = FAILURES.downstream_gone.details;

@@ -30,7 +30,7 @@ import type { StoredView } from "./request/head-view.ts";
 import { localReply } from "./request/traffic-plan.ts";
 import { endRequest } from "./request-end.ts";
 import { QueuedRouting } from "./routing-queue.ts";
-import { openTunnel } from "./tunnel.ts";
+import { openTunnel, type Upgrade } from "./tunnel.ts";
 
 type State = "head" | "paused" | "body" | "responding" | "closed";
 
@@ -185,6 +185,7 @@ export class HttpConnection
       if (stop < 0) return end;
     }
     this.#state = body.isDone ? "responding" : "body";
+    const { start } = head; // a filter may move the head
     const decision = this.#decisionFor(head, exchange);
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
@@ -193,7 +194,8 @@ export class HttpConnection
       this.#refuseClient(exchange, head);
     else if (decision.is === "local_reply") exchange.reply(decision, head);
     else if (decision.is === "paused") {
-      if (this.#wait(decision, exchange, head, headEnd, end)) return end;
+      const received = bytes.subarray(start, end);
+      if (this.#wait(decision, exchange, head, received, headEnd - start)) return end;
       exchange.reply(localReply(overflowOf(decision)), head);
     } else if (decision.cluster === undefined)
       exchange.reply(localReply(FAILURES.no_cluster), head);
@@ -231,8 +233,8 @@ export class HttpConnection
     decision: Pause,
     exchange: Exchange,
     head: RequestHead,
+    received: Uint8Array,
     headEnd: number,
-    end: number,
   ): boolean {
     const { context } = this;
     const caller = `${context.open.callerOf(this)?.key}`;
@@ -245,12 +247,12 @@ export class HttpConnection
       { caller, namespace },
       () => this.runProtected(() => this.#decide(request)),
     );
-    request.add(head.bytes, head.start, end);
+    request.add(received, 0, received.length);
     this.#requests--;
     this.#buffered = request;
     this.#state = "paused";
     this.#giveExchangeBack();
-    request.takesBody = request.deliverBody(head.bytes, headEnd, end) === false;
+    request.takesBody = request.deliverBody(received, headEnd, received.length) === false;
     if (!request.takesBody) this.#pause();
     request.wait();
     if (request.takesBody && head.expectsContinue && !sendContinue(this.#stream)) this.breakOff();
@@ -407,7 +409,7 @@ export class HttpConnection
   }
 
   becomeTunnel(
-    request: StoredView,
+    { request, fields }: Upgrade,
     upstream: HttpUpstream,
     up: Stream,
     bytes: Uint8Array,
@@ -415,7 +417,7 @@ export class HttpConnection
     end: number,
   ): void {
     const handler = this.#handler;
-    const ends = { down: this.#stream, up, upstream, role: handler, request };
+    const ends = { down: this.#stream, up, upstream, role: handler, request, fields };
     const pending = { early: this.#buffered?.take(), hasEnded: this.#hasEnded };
     this.#finish(true);
     if (openTunnel(ends, pending, bytes, headEnd, end, this.context)) this.#resume();

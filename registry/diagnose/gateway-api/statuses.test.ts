@@ -39,7 +39,8 @@ interface Options {
 /** Returns a lookup by `KIND/NAME`. The server has the secret `shop`. */
 function statuses(yaml: string, { edge, grants = ["istio-system/edge"] }: Options = {}) {
   const documents = readAll(GATEWAY_WORKLOAD + APPS + yaml);
-  const hosts = [{ name: "edge", addresses: ["10.0.0.1"], serviceAccounts: grants }];
+  const joined = { areAddressesPinned: false, joinedAtMs: 0, memberSinceMs: 0 };
+  const hosts = [{ name: "edge", addresses: ["10.0.0.1"], serviceAccounts: grants, ...joined }];
   const catalog = new EmbeddedCatalog().view({
     resources: documents,
     hosts,

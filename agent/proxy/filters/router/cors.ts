@@ -51,8 +51,20 @@ export function applyCors(
       ),
       ...field("access-control-allow-headers", policy.headers === "*" ? headers : policy.headers),
       ...field("access-control-max-age", policy.maxAge),
+      ...field("access-control-expose-headers", exposed),
     ],
   };
+}
+
+/**
+ * Adds the CORS headers to a filter's reply, so that a page can read a 401, 403 or 429. A denied
+ * preflight request gets none, because it must fail.
+ */
+export function withCors(reply: LocalReply, policy: CorsPolicy, head: RequestHead): LocalReply {
+  const set = applyCors(policy, head);
+  if ("is" in set) return reply;
+  const others = reply.fields.filter(([name]) => set.every(([one]) => one !== name));
+  return { ...reply, fields: [...others, ...set] };
 }
 
 const field = (name: string, value: string): HeaderField[] => (value === "" ? [] : [[name, value]]);
