@@ -155,7 +155,7 @@ interface Filtered {
     | undefined;
 }
 /** The fields common to all five Gateway API route kinds. */
-interface AttachedRoute {
+export interface AttachedRoute {
   readonly parentRefs?: readonly ParentRefSpec[] | undefined;
   readonly rules?:
     | readonly (Filtered & {
@@ -184,17 +184,21 @@ export function* attachedRouteViolations(
 
 function parentProblem(ref: ParentRefSpec, own: NamespaceView): string | undefined {
   const { group = GATEWAY_API_GROUP, kind = "Gateway", namespace = own.name, name } = ref;
+  // For a Service of another namespace, agents apply the route only to the writer's own workloads.
   if (group === "" && kind === "Service")
-    return namespace === own.name && own.owns(name)
+    return own.namespaceOf(name, namespace) === namespace
       ? undefined
-      : `must name a Service that exists in namespace ${own.name}`;
+      : `must name a Service that exists in namespace ${namespace}`;
   if (group !== GATEWAY_API_GROUP || kind !== "Gateway") return "must name a Service or a Gateway";
   if (ref.sectionName !== undefined && own.hasListener(`${namespace}/${name}`, ref.sectionName))
     return undefined;
   return `must name by sectionName a listener of Gateway ${namespace}/${name} whose allowedRoutes choose namespace ${own.name}, and not all namespaces`;
 }
 
-function* backendsOf({ rules = [] }: AttachedRoute): Iterable<readonly [string, BackendRefSpec]> {
+/** Every backend reference of a route, including those of mirrors, with its path. */
+export function* backendsOf({
+  rules = [],
+}: AttachedRoute): Iterable<readonly [string, BackendRefSpec]> {
   for (const [i, rule] of rules.entries()) {
     yield* mirrorsOf(rule, `spec.rules[${i}]`);
     for (const [j, ref] of (rule.backendRefs ?? []).entries()) {

@@ -79,13 +79,6 @@ export async function startEnvoy(scenarios: readonly Scenario[]): Promise<Runnin
   };
 }
 
-let sharedLoop: Promise<Loop> | undefined;
-async function startLoop(): Promise<Loop> {
-  const loop = new Loop();
-  await loop.start();
-  return loop;
-}
-
 export async function startAgent(scenarios: readonly Scenario[]): Promise<RunningProxy> {
   const apps = new Apps();
   const endpoints = await listenAll(apps);
@@ -95,8 +88,9 @@ export async function startAgent(scenarios: readonly Scenario[]): Promise<Runnin
     compileRules(rulesOf(yaml), { address: "127.0.0.1", portOf }),
   );
   const bugs: unknown[] = [];
-  sharedLoop ??= startLoop();
-  const real: RealPlane = realPlane(await sharedLoop, "vm", {}, (bug) => bugs.push(bug));
+  const loop = new Loop();
+  await loop.start();
+  const real: RealPlane = realPlane(loop, "vm", {}, (bug) => bugs.push(bug));
   const ports = new Map<string, number>();
   return {
     apps,
@@ -113,6 +107,7 @@ export async function startAgent(scenarios: readonly Scenario[]): Promise<Runnin
       return dial(port);
     },
     [Symbol.dispose]() {
+      loop.stop(); // It would delay this process's promises in later tests.
       apps.close();
       if (bugs.length > 0) throw bugs[0];
     },

@@ -492,4 +492,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     parentRef: "gatewayRef",
     listeners: "listeners",
   },
+  "Namespace": {
+    finalizers: "list",
+  },
 };

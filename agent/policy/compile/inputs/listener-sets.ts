@@ -1,16 +1,14 @@
 // Attaches ListenerSets to the Gateways whose listeners they extend.
 import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
 import type { ListenerSetSpec } from "../../../api/gateway-api/listener-set.ts";
-import { selectsNamespace } from "./namespace-selector.ts";
+import { type NamespaceLabels, selectsNamespace } from "./namespace-selector.ts";
+import type { ProblemList } from "./rule.ts";
 
 interface Resource<Spec> {
   readonly name: string;
   readonly namespace: string;
   readonly title: string;
   readonly spec: Spec;
-}
-interface Problems {
-  warn(document: string, path: string, reason: string): void;
 }
 
 /** A Gateway API Gateway with its ListenerSets, in order of precedence. */
@@ -24,22 +22,28 @@ export type WholeGateway = ListenersSpec & {
 export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
   gateways: readonly Gateway[],
   sets: readonly Resource<ListenerSetSpec>[],
-  problems: Problems,
+  labelsOf: NamespaceLabels,
+  problems: Pick<ProblemList, "warn">,
 ): (Omit<Gateway, "spec"> & { readonly spec: WholeGateway })[] {
   const attached = new Map<Gateway, Resource<ListenerSetSpec>[]>();
   for (const set of sets) {
-    const { name, namespace = set.namespace } = set.spec.parentRef;
+    const part = set.spec.parentRef;
+    const { name, namespace = set.namespace } = part;
     const called = `Gateway ${namespace}/${name}`;
     const parent = gateways.find((one) => one.name === name && one.namespace === namespace);
     if (parent === undefined)
-      problems.warn(set.title, "spec.parentRef.name", `means ${called}: there is none`);
-    else if (acceptsSets(parent, set.namespace))
+      problems.warn(set.title, "spec.parentRef.name", `means ${called}: there is none`, {
+        part,
+        reason: "ParentNotAccepted",
+      });
+    else if (acceptsSets(parent, set.namespace, labelsOf))
       attached.set(parent, [...(attached.get(parent) ?? []), set]);
     else
       problems.warn(
         set.title,
         "spec.parentRef",
         `names ${called}, which accepts no ListenerSets from namespace ${set.namespace}: allow them in its allowedListeners`,
+        { part, reason: "NotAllowed" },
       );
   }
   return gateways.map((gateway) => {
@@ -48,7 +52,11 @@ export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
   });
 }
 
-function acceptsSets({ namespace, spec }: Resource<ListenersSpec>, theirs: string): boolean {
+function acceptsSets(
+  { namespace, spec }: Resource<ListenersSpec>,
+  theirs: string,
+  labelsOf: NamespaceLabels,
+): boolean {
   const { from = "None", selector } = spec.allowedListeners?.namespaces ?? {};
-  return from !== "None" && selectsNamespace({ from, selector }, namespace, theirs);
+  return from !== "None" && selectsNamespace({ from, selector }, namespace, theirs, labelsOf);
 }

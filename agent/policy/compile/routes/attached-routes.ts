@@ -1,11 +1,14 @@
 // Attaches Gateway API routes to listeners and Services, and determines their hosts. Warns about
 // references that attach to nothing.
+import type { RejectionReason } from "../../../api/gateway-api/status.ts";
 import { GATEWAY_API_GROUP, type ParentRefSpec } from "../../../api/schema/route-refs.ts";
+import { namespaceOf } from "../../match/exported.ts";
 import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
+import { type NamespaceLabels, namespaceLabels } from "../inputs/namespace-selector.ts";
 import type { RouteKind } from "../inputs/reference-grants.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
-import type { ServiceSource } from "../services/services.ts";
+import type { PortSource, ServiceSource } from "../services/services.ts";
 import { acceptsKind, acceptsNamespace, type Listener, listenersOf } from "./listeners.ts";
 
 /** Fields that all kinds of routes have. */
@@ -16,7 +19,7 @@ interface AttachedSpec {
 export type Route<Spec> = Rule<Spec> & { readonly kind: RouteKind };
 
 export interface AttachedDeps {
-  readonly sources: Pick<Sources, "KubernetesGateway" | "ServiceEntry">;
+  readonly sources: Pick<Sources, "KubernetesGateway" | "ServiceEntry" | "Namespace">;
   readonly services: readonly ServiceSource[];
   readonly hosts: HostResolver;
   readonly problems: ProblemList;
@@ -30,10 +33,15 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     { readonly route: Route<Spec>; readonly to: ParentRefSpec }[]
   >();
   readonly #listeners = new Map<string, readonly Listener[]>();
+  /** For each namespace, the services of other namespaces to which its routes are attached. */
+  readonly #consumed = new Map<string, Set<number>>();
+  readonly #consumerRefs = new Set<ParentRefSpec>();
   readonly #deps: AttachedDeps;
+  readonly #labelsOf: NamespaceLabels;
 
   constructor(kind: RouteKind, routes: readonly Rule<Spec>[], deps: AttachedDeps) {
     this.#deps = deps;
+    this.#labelsOf = namespaceLabels(deps.sources.Namespace);
     if (routes.length === 0) return;
     for (const gateway of deps.sources.KubernetesGateway) {
       this.#listeners.set(`Gateway ${gateway.namespace}/${gateway.name}`, []);
@@ -69,6 +77,18 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     return [...new Set(found.map(({ route }) => route))];
   }
 
+  /** True if the client's namespace has a consumer route for the service. Default: for any service. */
+  hasConsumerRoutes(client: string, service?: number): boolean {
+    const consumed = this.#consumed.get(namespaceOf(client));
+    if (consumed === undefined || service === undefined) return consumed !== undefined;
+    return consumed.has(this.#deps.services[service]?.within ?? service);
+  }
+
+  /** True if the reference attaches its route to a service of another namespace. */
+  isConsumerOf(ref: ParentRefSpec): boolean {
+    return this.#consumerRefs.has(ref);
+  }
+
   #attach(route: Route<Spec>, ref: ParentRefSpec, path: string): void {
     const { group = GATEWAY_API_GROUP, kind = "Gateway" } = ref;
     const isSet = kind === "ListenerSet" || (kind === "XListenerSet" && group === OLDER_GROUP);
@@ -84,6 +104,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
         route.title,
         `${path}.kind`,
         `is ${kind} of group "${group}", which cannot be a route's parent: name a Gateway, a ListenerSet or a ServiceEntry, or a Service with \`group: ""\``,
+        { part: ref, reason: "NoMatchingParent" },
       );
   }
 
@@ -94,28 +115,38 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     ref: ParentRefSpec,
     path: string,
   ): void {
-    const { problems } = this.#deps;
+    const reject = (reason: RejectionReason, at: string, text: string): void =>
+      this.#deps.problems.warn(route.title, at, text, { part: ref, reason });
     const name = `${kind} ${ref.namespace ?? route.namespace}/${ref.name}`;
     const all = this.#listeners.get(name);
     if (all === undefined) {
       const missing = kind === "Gateway" ? "there is none" : "no Gateway serves one";
-      const reason = `means ${name} of ${GATEWAY_API_GROUP}: ${missing}`;
-      problems.warn(route.title, `${path}.name`, reason);
+      reject(
+        "NoMatchingParent",
+        `${path}.name`,
+        `means ${name} of ${GATEWAY_API_GROUP}: ${missing}`,
+      );
       return;
     }
     if (all.length === 0) {
-      problems.warn(
-        route.title,
+      reject(
+        "NoMatchingParent",
         `${path}.name`,
         `means ${name}, none of whose listeners is served`,
       );
       return;
     }
     let left = all;
-    for (const [accepts, at, reason] of conditions(route, ref, path, name)) {
+    for (const [accepts, reason, at, textOf] of conditions(
+      route,
+      ref,
+      path,
+      name,
+      this.#labelsOf,
+    )) {
       const next = left.filter(accepts);
       if (next.length === 0) {
-        problems.warn(route.title, at, reason(left));
+        reject(reason, at, textOf(left));
         return;
       }
       left = next;
@@ -146,28 +177,68 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     const { namespace = route.namespace } = to;
     const title = `${kind} ${namespace}/${to.name}`;
     const found = names.flatMap((name) => hosts.find(name, namespace) ?? []);
-    const having = found.filter((index) =>
-      services[index]?.ports.some(
+    const portsOf = (index: number) =>
+      (services[index]?.ports ?? []).filter(
         (one) => isWanted(to.port, one.port) && isWanted(to.sectionName, one.name),
-      ),
-    );
+      );
+    const having = found.filter((index) => portsOf(index).length > 0);
+    const reject = (reason: RejectionReason, at: string, text: string): void =>
+      problems.warn(route.title, at, text, { part: to, reason });
     if (found.length === 0)
-      problems.warn(route.title, `${path}.name`, `means ${title}: there is none`);
+      reject("NoMatchingParent", `${path}.name`, `means ${title}: there is none`);
     else if (having.length === 0)
-      problems.warn(route.title, path, `names a port that ${title} does not have`);
-    for (const index of having)
+      reject("NoMatchingParent", path, `names a port that ${title} does not have`);
+    else if (!having.flatMap(portsOf).some(ROUTES_PORT[route.kind]))
+      reject(
+        "UnsupportedValue",
+        path,
+        `names no port of ${title} whose protocol ${route.kind}s can route`,
+      );
+    for (const index of having) {
       this.#byService.set(index, [...(this.#byService.get(index) ?? []), { route, to }]);
+      if (services[index]?.namespace === route.namespace) continue;
+      this.#consumerRefs.add(to);
+      const consumed = this.#consumed.get(route.namespace) ?? new Set();
+      this.#consumed.set(route.namespace, consumed.add(index));
+    }
   }
 }
+
+/**
+ * Selects the routes of a service for one client (GEP-1294). Consumer routes, which are in the
+ * client's namespace, replace the producer routes in the service's namespace. Routes of a third
+ * namespace never apply.
+ */
+export function routesForClient<R extends { readonly namespace: string }>(
+  attached: readonly R[],
+  client: string,
+  { namespace: producer }: Pick<ServiceSource, "namespace">,
+): { readonly routes: readonly R[]; readonly isConsumer: boolean } {
+  const of = (wanted: string) => attached.filter(({ namespace }) => namespace === wanted);
+  const own = namespaceOf(client) === producer ? [] : of(namespaceOf(client));
+  const isConsumer = own.length > 0;
+  return { routes: isConsumer ? own : of(producer), isConsumer };
+}
+
+const mayBeHttp = ({ protocol }: PortSource): boolean => protocol === "http" || protocol === "auto";
+/** Whether a kind of route has an effect on a service's port. */
+const ROUTES_PORT: Readonly<Record<RouteKind, (port: PortSource) => boolean>> = {
+  HTTPRoute: mayBeHttp,
+  GRPCRoute: mayBeHttp,
+  TCPRoute: ({ protocol }) => protocol === "tcp" || protocol === "auto",
+  TLSRoute: ({ isTls }) => isTls === true,
+  UDPRoute: () => false,
+};
 
 /** The group of XListenerSet, which became ListenerSet. */
 const OLDER_GROUP = "gateway.networking.x-k8s.io";
 
 type Condition = readonly [
   accepts: (one: Listener) => boolean,
+  reason: RejectionReason,
   at: string,
   /** The warning to report if none of these listeners accepts the route. */
-  reason: (left: readonly Listener[]) => string,
+  textOf: (left: readonly Listener[]) => string,
 ];
 
 function conditions(
@@ -175,33 +246,39 @@ function conditions(
   ref: ParentRefSpec,
   path: string,
   gateway: string,
+  labelsOf: NamespaceLabels,
 ): readonly Condition[] {
   const { namespace, kind } = route;
   return [
     [
       ({ spec }) => isWanted(ref.sectionName, spec.name),
+      "NoMatchingParent",
       `${path}.sectionName`,
       (left) =>
         `is ${ref.sectionName}, and the listeners of ${gateway} are ${left.map(({ spec }) => spec.name).join(", ")}`,
     ],
     [
       ({ spec }) => isWanted(ref.port, spec.port),
+      "NoMatchingParent",
       `${path}.port`,
       () => `is ${ref.port}, but ${gateway} has no matching listener on that port`,
     ],
     [
       (one) => acceptsKind(one, kind),
+      "NotAllowedByListeners",
       path,
       () => `names ${gateway}, whose listener does not accept the kind ${kind}`,
     ],
     [
-      (one) => acceptsNamespace(one, namespace),
+      (one) => acceptsNamespace(one, namespace, labelsOf),
+      "NotAllowedByListeners",
       path,
       () =>
         `names ${gateway}, which accepts no routes from namespace ${namespace}: allow them in allowedRoutes of its listener`,
     ],
     [
       (one) => commonHosts(route, one).length > 0,
+      "NoMatchingListenerHostname",
       "spec.hostnames",
       (left) => `has no host in common with ${gateway}: ${left.map(({ host }) => host).join(", ")}`,
     ],

@@ -4,6 +4,7 @@
 //   length (24 bits) | kind (8) | stream (32), big-endian
 //
 //   open      opens a stream; only the dialling end does, with increasing ids
+//   openHttp2  like `open`, for a stream whose requests must reach the app as HTTP/2
 //   data      1 to PAYLOAD_BYTES_MAX bytes of a stream
 //   end       half-close; the other direction stays open
 //   reset     aborts both directions
@@ -11,6 +12,7 @@
 //   retire    open no more streams on this connection (stream 0); acknowledged by `retired`, after which none is opened
 //   link      version 2, from the accepting end: after the next 101 the stream is resumable (../tcp/resumable-stream.ts)
 //   unprocessed  from the accepting end: the current request has not reached the app; an error response or `reset` follows
+//   appReset  from the accepting end: the app closed without a response to the current request; an error response follows
 //   ping      from the dialling end, one at a time; `pong` follows once the stream's owner has read the data before it
 
 export const FRAME = {
@@ -25,6 +27,8 @@ export const FRAME = {
   unprocessed: 9,
   ping: 10,
   pong: 11,
+  appReset: 12,
+  openHttp2: 13,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 export const FRAME_HEADER_BYTES = 8;
@@ -64,10 +68,12 @@ export function readFrameHeader(bytes: Uint8Array, at: number, frame: Frame): bo
     case FRAME.data:
       return frame.length > 0 && frame.length <= PAYLOAD_BYTES_MAX && frame.stream > 0;
     case FRAME.open:
+    case FRAME.openHttp2:
     case FRAME.end:
     case FRAME.reset:
     case FRAME.link:
     case FRAME.unprocessed:
+    case FRAME.appReset:
     case FRAME.ping:
     case FRAME.pong:
       return frame.length === 0 && frame.stream > 0;

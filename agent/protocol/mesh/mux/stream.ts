@@ -55,6 +55,9 @@ export class MuxStream implements Stream {
   isSessionGone = false;
   linkTarget: MeshTarget | undefined;
   isUnprocessed = false;
+  isAppReset = false;
+  /** Set if the stream is opened by `openHttp2`: the ALPN that it reports instead of the session's. */
+  http2Alpn: string | undefined;
   awaitsPong = false;
   #owesPong = false;
   /** True while it is in the session's queue of blocked writers. */
@@ -71,7 +74,7 @@ export class MuxStream implements Stream {
     return this.#state === "open";
   }
   get isRetiring(): boolean {
-    return this.#session.retirement !== "none";
+    return this.#session.retirement !== "none" || this.isAppReset; // the mark must not apply to a later response
   }
   get peerExpiry(): Stream["peerExpiry"] {
     return this.#session.peerExpiry;
@@ -86,7 +89,8 @@ export class MuxStream implements Stream {
     return this.#session.peerPort;
   }
   get mesh(): MeshPeer | undefined {
-    return this.#session.peer;
+    const { peer } = this.#session;
+    return this.http2Alpn === undefined ? peer : peer && { ...peer, alpn: this.http2Alpn };
   }
 
   // ---- Stream interface, for the owner
@@ -108,6 +112,10 @@ export class MuxStream implements Stream {
 
   markUnprocessed(): void {
     if (this.#state === "open") this.#session.sendFrame(FRAME.unprocessed, this.id);
+  }
+
+  markAppReset(): void {
+    if (this.#state === "open") this.#session.sendFrame(FRAME.appReset, this.id);
   }
 
   resetUnprocessed(): void {
@@ -166,7 +174,7 @@ export class MuxStream implements Stream {
   opened(): void {
     if (this.#state !== "opening") return;
     this.#state = "open";
-    this.#session.sendFrame(FRAME.open, this.id);
+    this.#session.sendFrame(this.http2Alpn === undefined ? FRAME.open : FRAME.openHttp2, this.id);
     this.handler.onOpen(this);
   }
 
