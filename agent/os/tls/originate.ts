@@ -210,9 +210,12 @@ function refusalOf(
 function isFor(certificate: PeerCertificate, name: string): boolean {
   if (name === "") return false;
   if (isAddress(name)) return certificate.checkIP?.(name) !== undefined;
-  if (!name.includes("://"))
-    return certificate.checkHost?.(name, { subject: "never" }) !== undefined;
-  return namesIn(certificate).includes(`URI:${name}`);
+  if (name.includes("://")) return namesIn(certificate).includes(`URI:${name}`);
+  if (certificate.checkHost?.(name, { subject: "never" }) !== undefined) return true;
+  // Deno's checkHost() ignores wildcards. One stands for a single label, before at least two others.
+  const parent = /^[a-z0-9-]+(\.[^.]+\..+)$/.exec(name.toLowerCase())?.[1];
+  const wildcard = `dns:*${parent}`;
+  return parent !== undefined && namesIn(certificate).some((one) => one.toLowerCase() === wildcard);
 }
 
 const isAddress = (name: string): boolean => ipFamily(name) !== 0;

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { testServerPem } from "../../support/security/test-pki.ts";
+import { testCa, testLeaf, testServerPem } from "../../support/security/test-pki.ts";
 import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "../support/gateway-mesh.ts";
 import type { Mesh } from "../support/mesh.ts";
 import { PEERS, SECURE, UID } from "../support/ports.ts";
@@ -121,14 +121,21 @@ spec:
 describe.skipIf(!can)("a Gateway of the Gateway API", () => {
   let mesh: Mesh;
   let certificate: string;
+  let authority: string;
 
   beforeAll(async () => {
     mesh = await gatewayMesh();
     const { directory } = mesh.hosts;
-    const { certificatePem, keyPem } = await testServerPem(["*.vault.test", "shop.test"]);
-    certificate = `${directory}/vault.pem`;
-    writeFileSync(certificate, certificatePem);
-    writeFileSync(`${directory}/vault.key`, keyPem);
+    const { certificatePem, keyPem } = await testServerPem(["shop.test"]);
+    const ca = await testCa();
+    const leaf = await testLeaf(ca, ["*.vault.test"]);
+    const file = (name: string, text: string): string => {
+      writeFileSync(`${directory}/${name}`, text);
+      return `${directory}/${name}`;
+    };
+    certificate = file("shop.pem", certificatePem);
+    authority = file("authority.pem", ca.pem);
+    const vault = [file("vault.pem", leaf.certificates.join("\n")), file("vault.key", leaf.keyPem)];
     const serve = async (name: string, ...args: readonly string[]): Promise<void> => {
       const program = await mesh.hosts.nodeProgram(`${import.meta.dirname}/../programs/${name}.ts`);
       mesh.hosts.spawn("b", ["node", program, ...args], { uid: UID.chat, log: name });
@@ -136,9 +143,9 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
     const resolver = await mesh.remote("b", 0);
     await resolver.run((kit, address) => kit.serveNames(address, "192.0.2.77"), ADDRESS.b);
     await serve("grpc-peer", "serve", `${PEERS.grpc}`);
-    await serve("tls-backend", `${SECURE.one}`, "vault", certificate, `${directory}/vault.key`);
-    await serve("tls-backend", `${SECURE.two}`, "h2", certificate, `${directory}/vault.key`, "h2");
-    const files = ["--cert", certificate, "--key", `${directory}/vault.key`];
+    await serve("tls-backend", `${SECURE.one}`, "vault", ...vault);
+    await serve("tls-backend", `${SECURE.two}`, "h2", ...vault, "h2");
+    const files = ["--cert", certificate, "--key", file("shop.key", keyPem)];
     await mesh.meshctl("secret", "create", "shop", ...files);
     await mesh.apply(`${RESOURCES}---${GATEWAY}`);
   });
@@ -172,7 +179,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
   });
 
   test("passes TLS through by SNI, according to its TLSRoute", async () => {
-    const trusted = ["--cacert", certificate];
+    const trusted = ["--cacert", authority];
     await eventually("the HTTPS server responds", async () => {
       const response = await get("https://a.vault.test/", ...trusted);
       return response === "vault a.vault.test\n 200";
@@ -191,7 +198,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
   });
 
   test("runs the TLS of a BackendTLSPolicy inside mesh mTLS, under STRICT", async () => {
-    await mesh.meshctl("secret", "create", "vault-ca", "--ca", certificate);
+    await mesh.meshctl("secret", "create", "vault-ca", "--ca", authority);
     await mesh.apply(backendTls("b.vault.test"));
     await eventually("the HTTPS server responds", async () => {
       return (await get("http://secured.test/")) === "vault b.vault.test\n 200";

@@ -28,7 +28,7 @@ beforeAll(async () => {
   await loop.start();
   const ca = await testCa();
   writeFileSync(caFile, ca.pem);
-  const { keyPem: key, certificates } = await testLeaf(ca, [NAME]);
+  const { keyPem: key, certificates } = await testLeaf(ca, ["*.example.com"]);
   server = createServer({ key, cert: certificates.join("\n"), allowHalfOpen: true }, (socket) => {
     socket.on("error", () => {});
     serve(socket);
@@ -129,7 +129,7 @@ test("a wrong name and a refused carrier fail the dial, and no ending leaves a s
   };
   const before = unixSockets();
   for (let i = 0; i < 10; i++) {
-    const [stranger, refused, reset] = [dial("other.example.com"), dial(NAME, 1), dial()];
+    const [stranger, refused, reset] = [dial(`below.${NAME}`), dial(NAME, 1), dial()];
     await until(() => stranger.closed !== undefined && refused.closed !== undefined);
     expect([stranger.closed, refused.closed]).toEqual([
       { is: "connect_failed", code: "wrong_name" },
