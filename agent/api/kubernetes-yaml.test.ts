@@ -66,6 +66,13 @@ test("merges of merges count towards the limit of aliases", () => {
   ]);
 });
 
+test("the keys that merges copy are limited, also within the limit of aliases", () => {
+  const keys = Array.from({ length: 200 }, (_, i) => `k${i}: 1`);
+  expect(problemsIn(`a: &a { ${keys.join(", ")} }\nb: { <<: [${"*a, ".repeat(501)}] }`)).toEqual([
+    expect.stringContaining("merges more than 100000 keys"),
+  ]);
+});
+
 test("problems keep their lines after unindented lines, and a document ends an open bracket", () => {
   const text = rule(`  gateways: [mesh,\n  "a\\'\\'\\'\\'\\'\\'\\'\\'\\'"]\n  htp: []`);
   expect(problemsIn(text)).toContainEqual(expect.stringMatching(/^f:8 error spec.htp /));

@@ -17,6 +17,8 @@ import {
 
 /** Uses of one anchor, where nested aliases multiply. */
 const ALIASES_MAX = 1_000;
+/** Keys that the merges of one document copy. An alias shares its value, but a merge copies it. */
+const MERGED_KEYS_MAX = 100_000;
 
 /** Syntax errors are in each document's `errors`. A text with only comments has no documents. */
 export function parseKubernetesYaml(text: string, lines = new LineCounter()): Document.Parsed[] {
@@ -111,12 +113,18 @@ export function valueOfDocument(
   document: Document,
   onReplaced: (offset: number, key: string) => void,
 ): unknown {
+  let mergedKeys = 0;
+  const count = (keys: number): void => {
+    mergedKeys += keys;
+    if (mergedKeys > MERGED_KEYS_MAX)
+      throw new Error(`merges more than ${MERGED_KEYS_MAX} keys with \`<<\`: split the document`);
+  };
   visit(document, {
     Pair(_, { key }) {
       if (!isMergeKey(key)) return;
       key.addToJSMap = (context, map, node) => {
         const merged: unknown = isNode(node) ? node.toJSON(null, context) : node;
-        for (const [name, value] of entriesOf([merged].flat())) {
+        for (const [name, value] of entriesOf([merged].flat(), count)) {
           const before = Object.getOwnPropertyDescriptor(map, name);
           if (before !== undefined && before.value !== value) onReplaced(key.range?.[0] ?? 0, name);
           // An assignment to `__proto__` would change the prototype.
@@ -133,11 +141,17 @@ export function valueOfDocument(
   return document.toJS({ maxAliasCount: ALIASES_MAX });
 }
 
-/** An earlier mapping wins. */
-function entriesOf(mappings: readonly unknown[]): ReadonlyMap<string, unknown> {
+/** An earlier mapping wins. `count` receives the number of keys of each. */
+function entriesOf(
+  mappings: readonly unknown[],
+  count: (keys: number) => void,
+): ReadonlyMap<string, unknown> {
   const entries = mappings.toReversed().flatMap((one) => {
-    if (typeof one === "object" && one !== null && !Array.isArray(one)) return Object.entries(one);
-    throw new Error("has a `<<` whose value is neither a mapping nor a list of mappings");
+    if (typeof one !== "object" || one === null || Array.isArray(one))
+      throw new Error("has a `<<` whose value is neither a mapping nor a list of mappings");
+    const own = Object.entries(one);
+    count(own.length);
+    return own;
   });
   return new Map(entries);
 }
