@@ -1,6 +1,5 @@
 // Finds Telemetry fields that affect other namespaces and so require an admin. All workloads of a
 // host share one scrape, and one export per collector.
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { literalOf } from "../../agent/api/telemetry/metric-tags.ts";
 import type { TelemetrySpec } from "../../agent/api/telemetry/telemetry.ts";
 import type { Violation } from "./route-rules.ts";
@@ -36,17 +35,31 @@ export function* telemetryViolations({
 /** Compiling the largest regex takes about as long as parsing this many characters. */
 const REGEX_CHARS = 256;
 
-/** The cost of compiling a resource's expressions, in characters. */
-export function expressionSizeOf({ kind, spec }: ResourceDocument): number {
-  if (kind !== "Telemetry") return 0;
-  const { accessLogging = [], metrics = [] } = spec as TelemetrySpec;
-  const tags = metrics
-    .flatMap(({ overrides = [] }) => overrides)
-    .flatMap(({ tagOverrides = {} }) => Object.values(tagOverrides))
-    .flatMap(({ value }) => (value === undefined || literalOf(value) ? [] : value));
-  const filters = accessLogging.flatMap(({ filter }) => filter?.expression ?? []);
-  return [...new Set([...tags, ...filters])].reduce(
-    (sum, text) => sum + text.length + REGEX_CHARS * (text.split("matches").length - 1),
-    0,
+/** The cost of compiling a document's expressions, in characters. It need not be valid. */
+export function expressionSizeOf(document: unknown): number {
+  if (fieldOf(document, "kind") !== "Telemetry") return 0;
+  const spec = fieldOf(document, "spec");
+  const tags = membersOf(spec, "metrics")
+    .flatMap((entry) => membersOf(entry, "overrides"))
+    .flatMap((override) => membersOf(override, "tagOverrides"))
+    .map((tag) => fieldOf(tag, "value"));
+  const filters = membersOf(spec, "accessLogging").map((entry) =>
+    fieldOf(fieldOf(entry, "filter"), "expression"),
   );
+  // The schema parses equal tags once, but each filter.
+  return [
+    ...[...new Set(tags)].filter(isText).filter((one) => !literalOf(one)),
+    ...filters.filter(isText),
+  ].reduce((sum, text) => sum + text.length + REGEX_CHARS * (text.split("matches").length - 1), 0);
+}
+
+const isText = (value: unknown): value is string => typeof value === "string";
+
+const fieldOf = (value: unknown, name: string): unknown =>
+  (value as Readonly<Record<string, unknown>> | null | undefined)?.[name];
+
+/** The items of a field that is a list, or the values of one that is a mapping. */
+function membersOf(value: unknown, name: string): unknown[] {
+  const field = fieldOf(value, name);
+  return typeof field === "object" && field !== null ? Object.values(field) : [];
 }

@@ -30,7 +30,7 @@ export async function checkDocuments(
   const yieldIfDue = timeSlices();
   for (const [i, value] of values.entries()) {
     await yieldIfDue();
-    if (workLimit?.admitsRegexes(value) === false)
+    if (workLimit?.admitsExpressions(value) === false)
       return { documents: [], problems: [TOO_MUCH_WORK] };
     const checked = checkResource(value, `document ${i + 1}`);
     for (const problem of checked.problems) problems.add(problem);

@@ -8,6 +8,7 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { regexSizeIn } from "../../agent/api/schema/regex.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { WorkExceeded, WorkMeter } from "../../agent/policy/compile/inputs/work-meter.ts";
+import { expressionSizeOf } from "../auth/telemetry-rules.ts";
 
 /** The work that a change may add to the dry compile of the stored mesh. */
 export const WORK_MAX = 200_000;
@@ -23,7 +24,7 @@ const STORED_PART_MIN = 0.1;
 export const TOO_MUCH_WORK: Problem = {
   path: "",
   reason:
-    "the change is too expensive to check, because it has too many resources or regexes, or its hosts, ports, endpoints and routes multiply: send fewer resources at once, or ask an admin",
+    "the change is too expensive to check, because it has too many resources, regexes or expressions, or its hosts, ports, endpoints and routes multiply: send fewer resources at once, or ask an admin",
   severity: "error",
 };
 
@@ -31,13 +32,17 @@ export const TOO_MUCH_WORK: Problem = {
 export class WorkLimit {
   /** The most that one step of the request has used, at most WORK_MAX. */
   spent = 0;
-  #regexUnits = 0;
+  #expressionUnits = 0;
 
-  /** Call it for each document before its schema runs. False once their regexes exceed the limit. */
-  admitsRegexes(document: unknown): boolean {
-    this.#regexUnits += regexSizeIn(document) * WORK_PER_INSTRUCTION;
-    this.#record(this.#regexUnits);
-    return this.#regexUnits <= WORK_MAX;
+  /**
+   * Call it for each document before its schema runs, which is one step. False once their regexes
+   * and CEL expressions exceed the limit. A character of an expression is one unit.
+   */
+  admitsExpressions(document: unknown): boolean {
+    const celUnits = expressionSizeOf(document);
+    this.#expressionUnits += regexSizeIn(document) * WORK_PER_INSTRUCTION + celUnits;
+    this.#record(this.#expressionUnits);
+    return this.#expressionUnits <= WORK_MAX && celUnits <= STEP_WORK_MAX;
   }
 
   /** False if these changed documents, their services and their endpoints are too many for one step. */
