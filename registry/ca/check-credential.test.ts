@@ -70,7 +70,7 @@ test("a chain is stored in order, whatever the order and repetition in its file"
   };
   for (const order of ["lmr", "rml", "lrm", "mlr", "llmr", "lmrlmr"])
     expect([order, ...stored(order)]).toEqual([order, "lmr", 3]);
-  expect(stored("xml")).toEqual(["lmx", 3, expect.stringContaining("Other has not signed")]);
+  expect(stored("xml").join()).toMatch(/^lmx,3,Other has not signed[^,]*$/);
 });
 
 test("an empty file is rejected, because it would erase the stored secret", () => {
@@ -78,7 +78,7 @@ test("an empty file is rejected, because it would erase the stored secret", () =
   expect(flawOf({ authorities: "" })).toContain("not PEM");
 });
 
-test("keys that gateways cannot use, and certificates that are not for servers, are rejected", async () => {
+test("a certificate that is not for servers is rejected", async () => {
   const self = async (usage?: string) => {
     const name = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
     const keys = (await crypto.subtle.generateKey(name, true, ["sign", "verify"])) as CryptoKeyPair;
@@ -96,6 +96,9 @@ test("keys that gateways cannot use, and certificates that are not for servers, 
   expect(flawOf(await self())).toBe("");
   expect(flawOf(await self("1.3.6.1.5.5.7.3.1"))).toBe("");
   expect(flawOf(await self("1.3.6.1.5.5.7.3.2"))).toContain("not for servers");
+});
+
+test("a key that gateways cannot use is rejected", () => {
   expect(flawOf({ certificate: P224, key: P224 })).toContain("gateways cannot use this key");
 });
 

@@ -9,6 +9,7 @@ import {
 } from "../../agent/api/session/credentials.ts";
 import { inChainOrder } from "../../agent/base/net/chain-order.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import { x509 } from "../../agent/pki/x509-package.ts";
 
 export interface CheckedCredential {
   readonly pair?: string;
@@ -21,7 +22,14 @@ export interface CheckedCredential {
 const FOR_SERVERS = "1.3.6.1.5.5.7.3.1";
 const FOR_ALL = "2.5.29.37.0";
 const KINDS = "get a certificate with an RSA (2048 bits or more), P-256 or P-384 key";
-const isSelfSigned = (one: X509Certificate): boolean => one.verify(one.publicKey);
+
+function isSignedBy(one: X509Certificate, issuer: X509Certificate): boolean {
+  try {
+    return one.verify(issuer.publicKey);
+  } catch {
+    return false; // Deno throws for a curve that it does not support
+  }
+}
 
 /** The browsers' minimum (CA/Browser Forum, Baseline Requirements 6.1.5). */
 const RSA_BITS_MIN = 2_048;
@@ -47,7 +55,7 @@ export function checkCredential(
   if (pair?.ok === false) return pair;
   const clientCas = authorities === undefined ? undefined : readChain(authorities);
   if (clientCas?.ok === false) return err(`the client CA certificates: ${clientCas.error}`);
-  const nonCa = clientCas?.value.find((one) => !one.ca && !isSelfSigned(one));
+  const nonCa = clientCas?.value.find((one) => !one.ca && !isSignedBy(one, one));
   if (nonCa !== undefined)
     return err(
       `the client CA certificates: ${nameIn(nonCa.subject)} is not a CA: give the certificate that signed the clients' certificates`,
@@ -102,12 +110,14 @@ function flawOf(
   const { modulusLength: bits = RSA_BITS_MIN } = key.asymmetricKeyDetails ?? {};
   if (bits < RSA_BITS_MIN)
     return `the key has ${bits} bits, and clients require ${RSA_BITS_MIN}: get a certificate with a longer key`;
-  if (leaf.keyUsage?.some((one) => one === FOR_SERVERS || one === FOR_ALL) === false)
+  // Under Deno, the runtime's `keyUsage` is the other extension of that name.
+  const { usages } =
+    new x509.X509Certificate(leaf.toString()).getExtension(x509.ExtendedKeyUsageExtension) ?? {};
+  if (usages?.some((one) => one === FOR_SERVERS || one === FOR_ALL) === false)
     return "the certificate is not for servers: get one whose extended key usage has serverAuth";
   const until = Date.parse(leaf.validTo);
   if (until <= nowMs) return `the certificate expired on ${dateOf(until)}: give a renewed one`;
-  const isSigned =
-    intermediates.length === 0 || intermediates.some((one) => leaf.verify(one.publicKey));
+  const isSigned = intermediates.length === 0 || intermediates.some((one) => isSignedBy(leaf, one));
   return isSigned
     ? undefined
     : "no other certificate of the chain has signed this one: give the chain as the CA issued it (fullchain.pem)";
@@ -135,12 +145,12 @@ function warningsOf(
       ? [`browsers reject Ed25519 keys: ${KINDS}`]
       : []),
     ...intermediates
-      .filter((one, i) => !(intermediates[i - 1] ?? leaf).verify(one.publicKey))
+      .filter((one, i) => !isSignedBy(intermediates[i - 1] ?? leaf, one))
       .map(
         (one) =>
           `${nameIn(one.subject)} has not signed the certificate before it: check that the chain needs it`,
       ),
-    ...(intermediates.length > 0 || isSelfSigned(leaf)
+    ...(intermediates.length > 0 || isSignedBy(leaf, leaf)
       ? []
       : [
           `the chain has no intermediate certificates: clients that do not trust ${issuer} reject it. CAs provide the full chain as fullchain.pem`,

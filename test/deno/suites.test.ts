@@ -128,6 +128,12 @@ function underDeno(deno: string): void {
     suites(["agent/proxy/filters/tests/token-shapes.test.ts"]);
   });
 
+  test("certificates of gateways are checked as under Bun", () => {
+    // Deno's createSecureContext() does not read the key, so such a certificate gets only a warning.
+    const unusable = "a key that gateways cannot use is rejected";
+    suites(["registry/ca/check-credential.test.ts"], [unusable]);
+  });
+
   test("the embedded store passes the Store contract", () => {
     suites(["registry/store/sqlite.test.ts"]);
   });
