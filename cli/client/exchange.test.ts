@@ -25,7 +25,7 @@ test("a request has Content-Length and Connection: close", async () => {
   const { stream, received } = peer(["HTTP/1.1 204 No Content\r\n\r\n"]);
   await exchange(stream, { ...GET, method: "POST", body: "é" }, 1000);
   expect(received.join("")).toBe(
-    "POST /x HTTP/1.1\r\nhost: h\r\nconnection: close\r\naccept: application/json\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\né",
+    "POST /x HTTP/1.1\r\nuser-agent: ironmesh\r\nhost: h\r\nconnection: close\r\naccept: application/json\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\né",
   );
 });
 

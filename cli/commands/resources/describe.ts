@@ -36,7 +36,7 @@ export const addDescribe: AddCommand = (program, cli) => {
     .command("describe")
     .summary("show a resource with its warnings and recent changes")
     .description(
-      "Shows a resource's metadata and spec, the status conditions of a Gateway API resource, the server's current warnings about it, and its latest changes from the audit log. For a service, it shows the endpoint count and the recent traffic. `meshctl get --help` lists the kinds.",
+      "Shows a resource's metadata and spec, the server's current warnings about it, and its latest changes from the audit log. For a Gateway API resource, it shows the status conditions. For a service, it shows the endpoint count and the recent traffic. `meshctl get --help` lists the kinds.",
     )
     .argument("<kind>", "kind of the resource, or KIND/NAME")
     .argument("[name]", "name of the resource")
