@@ -162,6 +162,14 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       expect(await stored()).toEqual(["a2", "manual"]);
     });
 
+    test("a Namespace, whose apiVersion has no group, is deleted when it leaves the files", async () => {
+      const namespace = "apiVersion: v1\nkind: Namespace\nmetadata: { name: store }\n";
+      await ansible.play(...argsOf([write("namespace.yaml", namespace)]));
+      expect(await stored()).toEqual(["a2", "manual", "store"]);
+      await ansible.play(...argsOf([]));
+      expect(await stored()).toEqual(["a2", "manual"]);
+    });
+
     test("a resource set warns when it adopts a resource, and deletes none of another set", async () => {
       const playSet = (name: string, ...names: string[]) =>
         ansible.play(

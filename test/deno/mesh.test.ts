@@ -27,7 +27,12 @@ function underDeno(runtime: string): void {
     const args = ["test", "--timeout", "180000", `./test/e2e/${name}.test.ts`, "-t", pattern];
     const { status, stdout, stderr } = spawnSync(process.execPath, args, {
       encoding: "utf8",
-      env: { ...process.env, IRONMESH_EXECUTABLE: launcher.path, IRONMESH_PATIENCE: "6" },
+      env: {
+        ...process.env,
+        IRONMESH_TIER: "full",
+        IRONMESH_EXECUTABLE: launcher.path,
+        IRONMESH_PATIENCE: "6",
+      },
     });
     const output = stdout + stderr;
     if (status !== 0 || /^ *\d+ skip$/m.test(output)) throw new Error(output);
@@ -44,6 +49,11 @@ function underDeno(runtime: string): void {
 
   test("datagrams reach a service outside the mesh (only encrypted ones are unsupported under Deno)", () => {
     expect(suite("traffic/http", "^datagrams to a service outside the mesh")).toBe(1);
+  });
+
+  test("a name that the mesh answers for keeps its undeclared TCP and UDP ports", () => {
+    const pattern = "ServiceEntry declares one|nft redirect reaches the undeclared ports";
+    expect(suite("traffic/names", pattern)).toBe(2);
   });
 
   test("name resolution, live sessions and a host without its server survive an agent crash", () => {
