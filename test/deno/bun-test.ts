@@ -1,7 +1,7 @@
 // A `bun:test` replacement for suites that run under Deno, substituted by import-map.json. It has
 // test, describe, the hooks, and the matchers that those suites use. Anything else fails at import
 // or throws, so no suite can pass without checking.
-import { deepEqual, isSubset } from "./equality.ts";
+import { deepEqual, isSubset, StringMatcher } from "./equality.ts";
 
 type Body = () => void | Promise<void>;
 interface Case {
@@ -173,3 +173,4 @@ export function expect(got: unknown): Expectations & { readonly not: Expectation
     ) as Expectations;
   return { ...matchers(true), not: matchers(false) };
 }
+expect.stringMatching = (pattern: RegExp): StringMatcher => new StringMatcher(pattern);

@@ -6,7 +6,17 @@ const isObject = (value: unknown): value is Record<string, unknown> =>
 const keysOf = (value: Record<string, unknown>): string[] =>
   Object.keys(value).filter((key) => value[key] !== undefined);
 
+/** The result of `expect.stringMatching()`. */
+export class StringMatcher {
+  readonly pattern: RegExp;
+
+  constructor(pattern: RegExp) {
+    this.pattern = pattern;
+  }
+}
+
 export function deepEqual(got: unknown, wanted: unknown): boolean {
+  if (wanted instanceof StringMatcher) return typeof got === "string" && wanted.pattern.test(got);
   if (Object.is(got, wanted)) return true;
   if (!isObject(got) || !isObject(wanted)) return false;
   if (Array.isArray(got) !== Array.isArray(wanted)) return false;
@@ -19,7 +29,7 @@ export function deepEqual(got: unknown, wanted: unknown): boolean {
 
 /** Whether every property of `wanted` matches in `got`. */
 export function isSubset(got: unknown, wanted: unknown): boolean {
-  if (!isObject(wanted)) return Object.is(got, wanted);
+  if (!isObject(wanted) || wanted instanceof StringMatcher) return deepEqual(got, wanted);
   if (!isObject(got)) return false;
   if (Array.isArray(wanted))
     return (
