@@ -23,7 +23,7 @@ export function bytesOf({ protocol, request }: Call): Uint8Array {
   return Buffer.from(protocol === "TCP" ? "anything" : requestText(request), "latin1");
 }
 
-/** Reads what a client of such a call has received. Returns undefined if more must follow. */
+/** Parses the bytes that a client of such a call has received. Returns undefined if more must follow. */
 export function resultOf({ protocol, request }: Call, text: string): ClientResult | undefined {
   if (protocol === "HTTP/1.1") return readResult(text, request);
   return text === "" ? undefined : { interim: [], response: bare(protocol, text) };

@@ -131,7 +131,7 @@ export class Attempts implements Waiter {
   }
 
   /**
-   * Reads what the attempts need from the head, such as the load balancing hash. Call it before the
+   * Reads the attempts' inputs from the head, such as the load balancing hash. Call it before the
    * head is written, which edits it in place.
    */
   readHead(plan: ForwardPlan, head: RequestHead, downstream: Stream): void {

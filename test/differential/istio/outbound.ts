@@ -242,7 +242,7 @@ export class Outbound {
   }
 }
 
-/** Supports what the tables need: a delegate's `uri` must lie within the root's prefix. Empty: they conflict. */
+/** Supports only the tables' cases: a delegate's `uri` must lie within the root's prefix. Empty: they conflict. */
 function mergeMatches(roots: Json[] | undefined, own: Json[] | undefined): Json[] | undefined {
   if (roots === undefined || own === undefined) return roots ?? own;
   const isWithin = (root: Json, { uri }: Json): boolean =>

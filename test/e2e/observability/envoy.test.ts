@@ -158,7 +158,7 @@ afterAll(() => {
   if (isFullTier) rmSync(files, { recursive: true });
 });
 
-/** Sends the calls through two agents, and returns what `read` makes of each at the second. */
+/** Sends the calls through two agents, and returns the result of `read` for each at the second. */
 function throughAgents<T>(read: (call: LoggedCall) => T): T[] {
   const mesh = new DocumentMesh("");
   let response = "";

@@ -88,7 +88,7 @@ export class LoginMesh extends GatewayMesh {
 
   readonly #checks: string[] = [];
 
-  /** Sends a request with these header lines. Returns what each party received for it. */
+  /** Sends a request with these header lines. Returns the heads that each party received. */
   async request(fields = "", line = "GET /a", body = "") {
     const client = this.dial(80);
     if (client === undefined) throw new Error("the gateway does not listen");

@@ -25,7 +25,7 @@ export class Telemetries {
   readonly #providers: TelemetryProviders;
   readonly #rootNamespace: string;
   readonly #problems: ProblemList;
-  /** Adds what `targetRefs` can name. */
+  /** Adds the resources that `targetRefs` can name. */
   readonly #asTarget: (workload: Selected) => PolicyTarget;
 
   constructor(

@@ -154,7 +154,7 @@ export class HeadSender {
     return tail;
   }
 
-  /** Tells the app what a rewrite has replaced, as Envoy does. */
+  /** Sends the app the path and host from before a rewrite, as Envoy does. */
   #addOriginals(head: RequestHead, { uri, uriRegex, authority }: Rewrite): void {
     if ((uri ?? uriRegex) !== undefined)
       this.#addOriginal(head, ORIGINAL_PATH, head.targetStart, head.targetEnd);
