@@ -1,0 +1,124 @@
+// The interface between a plug-in, Wasm or Lua, and the code that feeds it HTTP messages. It follows
+// Envoy's stream filters. Header names, values and properties are binary strings: one character is
+// one byte.
+import type { PluginConfig } from "../policy/plugins.ts";
+import type { HeaderField } from "../policy/routing.ts";
+
+/** The plug-ins of one thread, with their CPU and memory budgets. */
+export interface PluginRuntime {
+  /** Never throws. If the plug-in cannot start, its open() returns the reason. */
+  load(config: PluginConfig, host: PluginHost): Plugin;
+}
+
+/** One plug-in of one workload. Workloads never share an instance. */
+export interface Plugin {
+  /** Begins a request. Returns a failure while the plug-in cannot run. */
+  open(host: StreamHost): PluginStream | PluginFailure;
+  /** Frees the plug-in's memory and timers, once its open streams have closed. */
+  release(): void;
+}
+
+export interface PluginFailure {
+  readonly is: "failure";
+  /** A metric label. `suspended`: it failed or exceeded its budget recently, and was not run. */
+  readonly reason: "unavailable" | "trap" | "cpu_limit" | "memory_limit" | "suspended";
+  readonly message: string;
+}
+
+export type Direction = "request" | "response";
+
+/**
+ * - `continue`: everything that is held in this direction passes on.
+ * - `buffer`: it stays held, and further body and trailers are delivered. The body accumulates.
+ * - `wait`: it stays held, and nothing more is delivered until StreamHost.resume().
+ */
+export type StreamAction = "continue" | "buffer" | "wait";
+
+/**
+ * One request and its response in one plug-in. No method throws. A response can begin while the
+ * request is held or incomplete. The result of a call is ignored if it called respond() or fail().
+ */
+export interface PluginStream {
+  readonly is: "stream";
+  /** `isEnd`: the message has neither body nor trailers. */
+  onHeaders(direction: Direction, isEnd: boolean): StreamAction;
+  /** `length` is that of StreamHost.body(). `isEnd` is false if trailers follow. */
+  onBody(direction: Direction, length: number, isEnd: boolean): StreamAction;
+  onTrailers(direction: Direction): StreamAction;
+  /** False if nothing more in this direction can matter to the plug-in. The host may then skip it. */
+  wants(direction: Direction): boolean;
+  /** Called once, when the exchange ends for any reason. The headers are readable during the call. */
+  close(): void;
+}
+
+/** The proxy's side of a PluginStream. No method throws, or calls a plug-in before it returns. */
+export interface StreamHost {
+  /** Undefined until they have arrived. Changes have no effect once they have passed on. */
+  headers(direction: Direction): HeaderMap | undefined;
+  trailers(direction: Direction): HeaderMap | undefined;
+  /** The held body bytes. Valid until the current call of the plug-in returns. */
+  body(direction: Direction): Uint8Array;
+  /** Replaces the held body bytes, and keeps `bytes`. The host corrects the framing of a held head. */
+  setBody(direction: Direction, bytes: Uint8Array): void;
+  /** Replaces an earlier `buffer` or `wait`. Not for the direction whose callback is running. */
+  resume(direction: Direction, action: "continue" | "buffer"): void;
+  /** Sends a local reply, or resets the stream if the response has begun. */
+  respond(reply: PluginReply): void;
+  reset(): void;
+  /** Reports that the plug-in has lost this stream. The host applies the `failStrategy`. */
+  fail(failure: PluginFailure): void;
+  /** An Envoy attribute, such as `source.address`. Times and durations are in milliseconds. */
+  property(name: string): PropertyValue | undefined;
+  /** Dynamic metadata and filter state, which all plug-ins of the request share. Plug-ins bound it. */
+  readonly metadata: Map<string, Uint8Array>;
+}
+
+export type PropertyValue = string | number | boolean;
+
+/**
+ * Names are in lower case. Requests have `:authority`, `:path`, `:method` and `:scheme`, and responses
+ * have `:status`. A change returns false, and has no effect, if it is invalid, forbidden or too large.
+ */
+export interface HeaderMap {
+  readonly size: number;
+  /** One entry for each header line. */
+  values(name: string): readonly string[];
+  entries(): readonly HeaderField[];
+  add(name: string, value: string): boolean;
+  set(name: string, value: string): boolean;
+  remove(name: string): boolean;
+}
+
+export interface PluginReply {
+  readonly status: number;
+  readonly headers: readonly HeaderField[];
+  readonly body: Uint8Array;
+  readonly grpcStatus?: number | undefined;
+}
+
+/** The services of the workload in which a plug-in runs. */
+export interface PluginHost {
+  /**
+   * Calls a mesh service under the workload's identity. Returns a function that cancels the call, or
+   * the reason why it was rejected. `done` is called once and later, with undefined after a failure.
+   */
+  httpCall(
+    call: HttpCall,
+    done: (response: HttpMessage | undefined) => void,
+  ): (() => void) | "unknown_cluster" | "invalid_request" | "too_many_calls";
+  /** An attribute of the workload, such as `node.metadata.NAMESPACE`. */
+  property(name: string): PropertyValue | undefined;
+}
+
+export interface HttpMessage {
+  /** With pseudo-headers. */
+  readonly headers: readonly HeaderField[];
+  readonly body: Uint8Array;
+  readonly trailers: readonly HeaderField[];
+}
+
+export interface HttpCall extends HttpMessage {
+  readonly cluster: string;
+  /** 0 selects the host's maximum. */
+  readonly timeoutMs: number;
+}

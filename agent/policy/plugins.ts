@@ -1,0 +1,45 @@
+// A plug-in in the snapshot. TrafficExtension, WasmPlugin and EnvoyFilter all compile to this form.
+
+/** In chain order: before authentication, before authorization, after it, and before routing. */
+export type PluginPhase = "authn" | "authz" | "stats" | "router";
+
+export interface PluginConfig {
+  /** `namespace/name` of the resource, for logs and metrics. Unique among a workload's plug-ins. */
+  readonly name: string;
+  /** The resource's namespace. All of its plug-ins share one CPU and memory budget. */
+  readonly namespace: string;
+  /** Changes whenever `code`, `clusters` or `failStrategy` changes. */
+  readonly revision: string;
+  readonly phase: PluginPhase;
+  /** The plug-in runs where any entry matches. Never empty. */
+  readonly match: readonly PluginMatch[];
+  readonly failStrategy: "close" | "open" | "reload";
+  readonly code: LuaCode | WasmCode;
+  /** Targets of HTTP calls by cluster name, in addition to Istio's `outbound|PORT||HOST` names. */
+  readonly clusters: Readonly<Record<string, { readonly host: string; readonly port: number }>>;
+}
+
+export interface PluginMatch {
+  readonly listener: "inbound" | "outbound" | "gateway";
+  /** The workload's port, the dialled port, or the gateway's port. Absent: all ports. */
+  readonly ports?: readonly number[] | undefined;
+}
+
+export interface LuaCode {
+  readonly is: "lua";
+  readonly source: string;
+}
+
+export interface WasmCode {
+  readonly is: "wasm";
+  /** The SHA-256 of the module's bytes, in hex. */
+  readonly sha256: string;
+  /** Envoy's `root_id`, which is Istio's `pluginName`. */
+  readonly rootId: string;
+  /** The text that `proxy_on_configure` receives. */
+  readonly configuration: string;
+  /** The text that `proxy_on_vm_start` receives. */
+  readonly vmConfiguration: string;
+  /** The module's whole environment. It never sees the agent's. */
+  readonly env: Readonly<Record<string, string>>;
+}
