@@ -30,7 +30,7 @@ import {
 import { clusterView, originalView, undeclaredPortView } from "./context/cluster-view.ts";
 import { ContainerCallers } from "./context/container-callers.ts";
 import { entersDirectly, ownEndpointAt, resolveDestination } from "./context/destination.ts";
-import type { FilterChain } from "./context/http-filter.ts";
+import type { FilterChain, OutboundRequest } from "./context/http-filter.ts";
 import { type ClientView, ClusterCache, clusterKeyOf, MeshView } from "./context/mesh-view.ts";
 import type {
   ProxyContext,
@@ -378,6 +378,10 @@ export class DataPlane implements ProxyContext {
 
   filterChain(inbound: Inbound): FilterChain {
     return this.#filterChains.of(inbound);
+  }
+
+  outboundFilterChain(client: ClientView): FilterChain<OutboundRequest> {
+    return this.#filterChains.ofOutbound(client);
   }
 
   isListener(port: number): boolean {

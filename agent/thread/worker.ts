@@ -54,6 +54,7 @@ import { Drain } from "./drain.ts";
 import { LazyGateways } from "./gateway/lazy-gateways.ts";
 import { HeartbeatSender } from "./heartbeats.ts";
 import { LazyDatagrams } from "./lazy-datagrams.ts";
+import { type FilterLoader, loadFilters } from "./lazy-filters.ts";
 import { LazyTelemetry } from "./lazy-telemetry.ts";
 import { ListenerSets } from "./listener-sets.ts";
 import { messageHandler } from "./messages.ts";
@@ -338,14 +339,21 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     );
   };
   const logExports = () => telemetry.logExports();
+  const filterLoaders: readonly FilterLoader[] = [];
+  const loadAndServe = (snapshot: Snapshot): void => {
+    const next = (): void =>
+      logs.update(snapshot, logExports, () => {
+        serve(snapshot);
+        send({ type: "chunk_ack" });
+      });
+    const loading = loadFilters(filterLoaders, snapshot, plane);
+    if (loading === undefined) next();
+    else loop.waitFor(loading).then(next).catch(fail);
+  };
   const onSnapshotPiece = (piece: SnapshotPiece): void => {
     const whole = assembly.add(piece);
     if (whole === undefined) send({ type: "chunk_ack" });
-    else
-      logs.update(whole, logExports, () => {
-        serve(whole);
-        send({ type: "chunk_ack" });
-      });
+    else loadAndServe(whole);
   };
   loop.start().catch(bug);
   return messageHandler({

@@ -1,32 +1,34 @@
 // The interface between an HTTP filter and the proxy. agent/proxy/filters/chain.ts lists the
 // filters, and docs/development/adding-a-filter.md shows how to add one.
-import type { Stream } from "../../base/net/net.ts";
+import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import type { HeaderField } from "../../policy/routing.ts";
+import type { Service } from "../../policy/snapshot.ts";
 import type { QueryEdits } from "../../protocol/ext-authz/check.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import type { Share } from "../../resilience/fair-shares.ts";
 import type { Pause } from "../http/paused-request.ts";
 import type { LocalReply } from "../http/request/traffic-plan.ts";
 import type { Inbound } from "./arrival.ts";
+import type { ClientView } from "./mesh-view.ts";
 
 /**
- * One step of an inbound or gateway port's filter chain. One instance serves all clients of that
- * port under one snapshot. `State` is the data that the filter carries from a request to its
- * response.
+ * One step of a filter chain. One instance serves all clients of an inbound or gateway port, or all
+ * outbound requests of a workload, under one snapshot. `State` is the data that the filter carries
+ * from a request to its response.
  */
-export interface HttpFilter<State = unknown> {
+export interface HttpFilter<State = unknown, Request = FilterRequest> {
   /**
    * Returns undefined to continue, a LocalReply to respond without the upstream, or a Pause to
    * wait. After a pause the whole chain runs again, under the snapshot that is current then.
    */
-  onRequest(request: FilterRequest): LocalReply | Pause | undefined;
+  onRequest(request: Request): LocalReply | Pause | undefined;
   /**
    * Called after all filters and the router have read the request, in the same event as
    * onRequest(). Only this hook may cut bytes from the head, because a pause parses them again.
    */
-  onRouted?(request: FilterRequest): void;
+  onRouted?(request: Request): void;
   /**
    * Receives the final response head or local reply, if onRequest() called watchResponse(). Filters
    * run in reverse order. 1xx responses and retried responses bypass this hook.
@@ -36,19 +38,16 @@ export interface HttpFilter<State = unknown> {
    * Checks a tunnel's original request when the tunnel opens, and after each snapshot change. A
    * reply closes the tunnel. `request.head` is not valid here.
    */
-  onTunnel?(request: FilterRequest): LocalReply | undefined;
+  onTunnel?(request: Request): LocalReply | undefined;
 }
 
 /**
  * The current request. The object is reused for all requests of one caller to one port, so a filter
  * must copy any value that it needs after the hook returns.
  */
-export interface FilterRequest {
-  readonly inbound: Inbound;
-  /** The connection's peer. */
+export interface ChainRequest {
+  /** The connection's peer. For an outbound request, the workload itself. */
   readonly caller: Caller;
-  /** True if the caller is a trusted proxy, whose requests can come from different clients. */
-  readonly isProxied: boolean;
   /** The client's identity or network, for fair sharing of limited capacity. */
   readonly clientKey: string;
   /** The client's connection or HTTP/2 stream. Undefined in onTunnel(). */
@@ -64,21 +63,40 @@ export interface FilterRequest {
   /** True if the request passed this filter before a later filter paused it. Do not count it twice. */
   readonly hasPassed: boolean;
   /**
-   * The share of a concurrency limit from which the request takes its permit. It stays set for the
-   * caller's next request.
-   */
-  share: Share | undefined;
-  /**
    * Changes the request for later filters, the router and the upstream. If the head gets too large,
    * returns the 431 that the filter must return.
    */
   mutate(mutation: RequestMutation): LocalReply | undefined;
   /** Subscribes `filter` to this request's response. Other requests pay nothing for the hook. */
-  watchResponse<State>(filter: HttpFilter<State>, state: State): void;
-  /** Records a denial for `meshctl explain`, and returns its decision id. */
-  recordDenial(why: DenialReason): string;
+  watchResponse<State>(filter: Pick<HttpFilter<State>, "onResponse">, state: State): void;
+  /**
+   * Records a denial for `meshctl explain`, and returns its decision id. With a copy of the request
+   * as `view`, it may be called after the hook has returned.
+   */
+  recordDenial(why: DenialReason, view?: RequestView): string;
   /** Records a denial, and returns `reply` with the decision id. */
   deny(reply: LocalReply, why: DenialReason): LocalReply;
+}
+
+/** A request to an inbound or gateway port. */
+export interface FilterRequest extends ChainRequest {
+  readonly inbound: Inbound;
+  /** True if the caller is a trusted proxy, whose requests can come from different clients. */
+  readonly isProxied: boolean;
+  /**
+   * The share of a concurrency limit from which the request takes its permit. It stays set for the
+   * caller's next request.
+   */
+  share: Share | undefined;
+}
+
+/** A request that a local workload sends. The filters see it before the router. */
+export interface OutboundRequest extends ChainRequest {
+  readonly client: ClientView;
+  /** The address that the workload has dialled. */
+  readonly original: OriginalDestination;
+  /** The service that the address or else the Host names. Undefined for passthrough traffic. */
+  readonly service: Service | undefined;
 }
 
 export type DenialReason = Pick<Denial, "cause" | "by">;
@@ -107,14 +125,14 @@ export interface RequestMutation extends HeaderMutation {
   readonly query?: QueryEdits | undefined;
 }
 
-/** The filters of one port under one snapshot. */
-export interface FilterChain {
+/** The filters of one port, or of one workload's outbound requests, under one snapshot. */
+export interface FilterChain<Request = FilterRequest> {
   /** The filters that have a policy on the port, in order. */
-  readonly filters: readonly HttpFilter[];
+  readonly filters: readonly HttpFilter<unknown, Request>[];
   /** Those of `filters` that have onRouted(). */
-  readonly afterRouting: readonly HttpFilter[];
+  readonly afterRouting: readonly HttpFilter<unknown, Request>[];
   /** The filters for a resumed request, indexed by a position that is the same in all snapshots. */
-  readonly byPosition: readonly (HttpFilter | undefined)[];
+  readonly byPosition: readonly (HttpFilter<unknown, Request> | undefined)[];
   /** True once the policies of one request have taken many matching steps. */
   isExpensive: boolean;
 }

@@ -12,7 +12,7 @@ import type { HeadView } from "../http/request/head-view.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import type { Inbound } from "./arrival.ts";
 import type { ContainerCallers } from "./container-callers.ts";
-import type { FilterChain } from "./http-filter.ts";
+import type { FilterChain, OutboundRequest } from "./http-filter.ts";
 import type { ClientView, ClusterCache, MeshView } from "./mesh-view.ts";
 
 /** Details of a rejected connection. Unknown fields are omitted. */
@@ -90,6 +90,8 @@ export interface ProxyContext {
 
   /** Returns the HTTP filters of an inbound or gateway port. */
   filterChain(inbound: Inbound): FilterChain;
+  /** Returns the HTTP filters of a client's outbound requests. */
+  outboundFilterChain(client: ClientView): FilterChain<OutboundRequest>;
   /**
    * Rejects a connection with a reset and records the reason. The counter is raised before the
    * reset is sent, so a client that sees the reset can already read the new count.

@@ -2,7 +2,7 @@
 import { describe, expect, test } from "bun:test";
 import { Hop, OK, respondEach } from "../../../test/support/http/one-hop.ts";
 import { serverWorkload } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { HttpFilter } from "../context/http-filter.ts";
+import type { ChainRequest, HttpFilter } from "../context/http-filter.ts";
 import type { Pause } from "../http/paused-request.ts";
 import { localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
@@ -13,11 +13,14 @@ const get = (path = "/a", fields = ""): string =>
   `GET ${path} HTTP/1.1\r\nhost: server\r\n${fields}\r\n`;
 const RESPONSE = "HTTP/1.1 201 Created\r\nserver: app\r\nx-via: app\r\ncontent-length: 0\r\n\r\n";
 
-const onEveryPort = (filter: HttpFilter): FilterFactory => ({ create: () => filter });
+const onEveryPort = (filter: HttpFilter<unknown, ChainRequest>): FilterFactory => ({
+  create: () => filter,
+  createOutbound: () => filter,
+});
 
 /** Adds `name` to the x-via header in both directions, and logs the value that it found. */
 function via(name: string, log: string[]): FilterFactory {
-  const filter: HttpFilter<string> = {
+  const filter: HttpFilter<string, ChainRequest> = {
     onRequest(request) {
       const { view } = request;
       log.push(`${name}: ${view.path} via ${view.header("x-via")}`);
@@ -41,55 +44,58 @@ const DELAY = onEveryPort({
 
 const viaIn = (text: string) => text.match(/(?<=x-via: )\w+/g);
 
-describe.each(["inbound", "gateway"] as const)("filters on a port of type %s", (way) => {
-  const hopWith = (...filters: FilterFactory[]): Hop =>
-    new Hop(respondEach(RESPONSE), { way, filters });
+describe.each(["inbound", "outbound", "gateway"] as const)(
+  "filters on a port of type %s",
+  (way) => {
+    const hopWith = (...filters: FilterFactory[]): Hop =>
+      new Hop(respondEach(RESPONSE), { way, filters });
 
-  test("see and change requests in order, and responses in reverse order", () => {
-    const log: string[] = [];
-    const hop = hopWith(via("one", log), via("two", log));
-    hop.send(get("/a", "x-via: client\r\n"));
-    expect(log).toEqual([
-      "one: /a via client",
-      "two: /a via client,one",
-      "two: 201 for /a via app",
-      "one: 201 for /a via app,two",
-    ]);
-    expect(viaIn(hop.seen)).toEqual(["client", "one", "two"]);
-    expect(viaIn(hop.client.text)).toEqual(["app", "two", "one"]);
-    expect(hop.client.text).not.toContain("server:");
-  });
-
-  test("carry no mutation and no response hook over to the next request", () => {
-    const hop = hopWith(via("one", []));
-    hop.send(get());
-    hop.send(get("/unwatched"));
-    expect(viaIn(hop.seen)).toEqual(["one", "one"]);
-    expect(viaIn(hop.client.text)).toEqual(["app", "one", "app"]);
-  });
-
-  test("stop at a local reply, which names its recorded denial", () => {
-    const log: string[] = [];
-    const deny = onEveryPort({
-      onRequest: (request) =>
-        request.deny(localReply(FAILURES.denied), { cause: "authorization", by: "default/no" }),
+    test("see and change requests in order, and responses in reverse order", () => {
+      const log: string[] = [];
+      const hop = hopWith(via("one", log), via("two", log));
+      hop.send(get("/a", "x-via: client\r\n"));
+      expect(log).toEqual([
+        "one: /a via client",
+        "two: /a via client,one",
+        "two: 201 for /a via app",
+        "one: 201 for /a via app,two",
+      ]);
+      expect(viaIn(hop.seen)).toEqual(["client", "one", "two"]);
+      expect(viaIn(hop.client.text)).toEqual(["app", "two", "one"]);
+      expect(hop.client.text).not.toContain("server:");
     });
-    const hop = hopWith(deny, via("later", log));
-    hop.send(get());
-    expect([hop.statuses, hop.seen, log]).toEqual([[403], "", []]);
-    expect(hop.client.text).toContain("\r\nx-ironmesh-decision: ");
-  });
 
-  test("run again after a pause, and know whether the request has passed them", () => {
-    const log: string[] = [];
-    const watch = (name: string) =>
-      onEveryPort({ onRequest: ({ hasPassed }) => void log.push(`${name} ${hasPassed}`) });
-    const hop = hopWith(watch("before"), via("one", []), DELAY, watch("after"));
-    hop.send(get());
-    expect(log).toEqual(["before false", "before true", "after false"]);
-    expect([hop.statuses, viaIn(hop.seen)]).toEqual([[201], ["one"]]);
-  });
-});
+    test("carry no mutation and no response hook over to the next request", () => {
+      const hop = hopWith(via("one", []));
+      hop.send(get());
+      hop.send(get("/unwatched"));
+      expect(viaIn(hop.seen)).toEqual(["one", "one"]);
+      expect(viaIn(hop.client.text)).toEqual(["app", "one", "app"]);
+    });
+
+    test("stop at a local reply, which names its recorded denial", () => {
+      const log: string[] = [];
+      const deny = onEveryPort({
+        onRequest: (request) =>
+          request.deny(localReply(FAILURES.denied), { cause: "authorization", by: "default/no" }),
+      });
+      const hop = hopWith(deny, via("later", log));
+      hop.send(get());
+      expect([hop.statuses, hop.seen, log]).toEqual([[403], "", []]);
+      expect(hop.client.text).toContain("\r\nx-ironmesh-decision: ");
+    });
+
+    test("run again after a pause, and know whether the request has passed them", () => {
+      const log: string[] = [];
+      const watch = (name: string) =>
+        onEveryPort({ onRequest: ({ hasPassed }) => void log.push(`${name} ${hasPassed}`) });
+      const hop = hopWith(watch("before"), via("one", []), DELAY, watch("after"));
+      hop.send(get());
+      expect(log).toEqual(["before false", "before true", "after false"]);
+      expect([hop.statuses, viaIn(hop.seen)]).toEqual([[201], ["one"]]);
+    });
+  },
+);
 
 test("a filter is created once per port and snapshot, and runs only where it has a policy", () => {
   let [created, requests] = [0, 0];

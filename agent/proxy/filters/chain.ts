@@ -1,22 +1,29 @@
-// The HTTP filter chain of inbound and gateway ports: its fixed order, and its construction for a
-// port. At a gateway the router (router/) follows the chain.
+// The HTTP filter chain: its fixed order, and its construction for an inbound port, a gateway port or
+// a workload's outbound requests. The router (router/) follows the chain, except at an inbound port.
 import type { InboundPort } from "../../policy/local-workload.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Inbound } from "../context/arrival.ts";
-import type { FilterChain } from "../context/http-filter.ts";
-import type { MeshView } from "../context/mesh-view.ts";
+import type {
+  ChainRequest,
+  FilterChain,
+  HttpFilter,
+  OutboundRequest,
+} from "../context/http-filter.ts";
+import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 import { audit } from "./audit.ts";
 import { concurrencyLimit } from "./concurrency-limit.ts";
 import { extAuthz } from "./ext-authz/filter.ts";
-import type { FilterFactory } from "./factory.ts";
+import { type FilterFactory, LazyFilter } from "./factory.ts";
 import { jwt, jwtSanitizer } from "./jwt.ts";
 import { peerAuthn } from "./peer-authn.ts";
 import { rateLimit } from "./rate-limit.ts";
 import { rbac } from "./rbac.ts";
 
+export type FilterList = readonly (FilterFactory | LazyFilter)[];
+
 /** Requests pass the filters in this order, and responses in reverse order (ADR 111). */
-export const HTTP_FILTERS: readonly FilterFactory[] = [
+export const HTTP_FILTERS: FilterList = [
   peerAuthn,
   jwtSanitizer,
   extAuthz,
@@ -30,38 +37,55 @@ export const HTTP_FILTERS: readonly FilterFactory[] = [
 /** The filter chains of one thread. Each is built on first use, once per port and snapshot. */
 export class FilterChains {
   readonly #proxy: ProxyContext;
-  readonly #factories: readonly FilterFactory[];
+  readonly #list: FilterList;
+  /** Indexed like the list. Undefined for a filter that is not loaded. */
+  #factories: readonly (FilterFactory | undefined)[] = [];
   /** The arrays are indexed like snapshot.workloads. */
   readonly #chains = new WeakMap<MeshView, Map<InboundPort, FilterChain>[]>();
+  readonly #outbound = new WeakMap<ClientView, FilterChain<OutboundRequest>>();
 
-  constructor(proxy: ProxyContext, factories: readonly FilterFactory[]) {
+  constructor(proxy: ProxyContext, list: FilterList) {
     this.#proxy = proxy;
-    this.#factories = factories;
+    this.#list = list;
   }
 
   onSnapshot(snapshot: Snapshot): void {
-    for (const factory of this.#factories) factory.onSnapshot?.(snapshot, this.#proxy);
+    this.#factories = this.#list.map((one) =>
+      one instanceof LazyFilter ? one.factoryFor(snapshot, this.#proxy) : one,
+    );
+    for (const factory of this.#factories) factory?.onSnapshot?.(snapshot, this.#proxy);
   }
 
   of(inbound: Inbound): FilterChain {
-    const { view, at } = inbound;
+    const { view, at, workload } = inbound;
     const workloads = this.#chains.get(view) ?? [];
     const ports = workloads[at.workload] ?? new Map<InboundPort, FilterChain>();
     const known = ports.get(at.port);
     if (known !== undefined) return known;
-    const chain = this.#build(inbound);
+    const chain = this.#build((one) => one.create(workload, at.port, this.#proxy));
     workloads[at.workload] = ports.set(at.port, chain);
     this.#chains.set(view, workloads);
     return chain;
   }
 
-  #build({ workload, at }: Inbound): FilterChain {
-    const created = this.#factories.map((one) => one.create(workload, at.port, this.#proxy));
+  ofOutbound(client: ClientView): FilterChain<OutboundRequest> {
+    const known = this.#outbound.get(client);
+    if (known !== undefined) return known;
+    const workload = client.mesh.snapshot.workloads[client.workload ?? -1];
+    const chain = this.#build((one) => workload && one.createOutbound?.(workload, this.#proxy));
+    this.#outbound.set(client, chain);
+    return chain;
+  }
+
+  #build<Request extends ChainRequest>(
+    create: (factory: FilterFactory) => HttpFilter<unknown, Request> | undefined,
+  ): FilterChain<Request> {
+    const created = this.#factories.map((one) => one && create(one));
     const filters = created.filter((filter) => filter !== undefined);
     return {
       filters,
       afterRouting: filters.filter((filter) => filter.onRouted !== undefined),
-      byPosition: this.#factories.map((one, position) => created[position] ?? one.withoutPolicy),
+      byPosition: this.#factories.map((one, position) => created[position] ?? one?.withoutPolicy),
       isExpensive: false,
     };
   }

@@ -1,23 +1,20 @@
-// Runs a port's filter chain on the requests of one caller, and applies the filters' results to the
+// Runs a filter chain on the requests of one caller, and applies the filters' results to the
 // forwarding plan. A request that no filter pauses, mutates or watches causes no allocation here.
 import { networkOf } from "../../base/net/ip-text.ts";
 import type { Stream } from "../../base/net/net.ts";
-import { clientAddress } from "../../policy/authz/client-address.ts";
 import { matchingSteps } from "../../policy/match/matching-steps.ts";
 import { type Caller, headerReader, type RequestView } from "../../policy/request-view.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import type { Share } from "../../resilience/fair-shares.ts";
-import { deniedAt, type Inbound } from "../context/arrival.ts";
 import type {
+  ChainRequest,
   DenialReason,
   FilterChain,
-  FilterRequest,
   FilterResponse,
   HeaderMutation,
   HttpFilter,
   RequestMutation,
 } from "../context/http-filter.ts";
-import { isGateway } from "../context/identity-headers.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Pause } from "../http/paused-request.ts";
 import { withDecision } from "../http/request/denial.ts";
@@ -47,12 +44,9 @@ const pausedAt = new WeakMap<Pause, number>();
 
 type ResponseWatcher = (response: FilterResponse) => void;
 
-/** Valid for one snapshot. */
-export class FilterManager implements FilterRequest {
-  readonly inbound: Inbound;
+/** Valid for one snapshot. A subclass implements `Request`. */
+export abstract class FilterManager<Request extends ChainRequest> implements ChainRequest {
   readonly caller: Caller;
-  /** Mesh members other than gateways are never trusted, because they could write any address. */
-  readonly isProxied: boolean;
   readonly head: RequestHead;
   clientKey: string;
   view: RequestView;
@@ -60,33 +54,26 @@ export class FilterManager implements FilterRequest {
   overridden = NO_NAMES;
   pause: Pause | undefined;
   share: Share | undefined;
-  readonly #proxy: ProxyContext;
-  readonly #chain: FilterChain;
+  protected readonly proxy: ProxyContext;
+  protected readonly chain: FilterChain<Request>;
+  /** The subclass itself, as its filters see it. */
+  protected abstract readonly request: Request;
   /** In response order. */
   #watchers: readonly ResponseWatcher[] | undefined;
   /** The position of the running filter. Maintained only for a resumed request. */
   #position = 0;
 
-  constructor(proxy: ProxyContext, inbound: Inbound, caller: Caller) {
-    this.#proxy = proxy;
-    this.#chain = proxy.filterChain(inbound);
-    this.inbound = inbound;
+  constructor(proxy: ProxyContext, chain: FilterChain<Request>, caller: Caller) {
+    this.proxy = proxy;
+    this.chain = chain;
     this.caller = caller;
-    this.isProxied =
-      inbound.reached.trustedProxies !== undefined &&
-      (caller.identity === undefined || isGateway(inbound, caller));
     this.head = proxy.headView.head;
     this.clientKey = caller.identity ?? networkOf(caller.address);
     this.view = proxy.headView;
   }
 
   get isExpensive(): boolean {
-    return this.#chain.isExpensive;
-  }
-
-  /** The network of the client that trusted proxies name for the current request. */
-  get client(): string | undefined {
-    return this.isProxied ? this.clientKey : undefined;
+    return this.chain.isExpensive;
   }
 
   /**
@@ -98,29 +85,28 @@ export class FilterManager implements FilterRequest {
     this.from = from;
     const result = this.#run(pause);
     this.from = undefined;
-    if (matchingSteps.total - before > CHEAP_STEPS_MAX) this.#chain.isExpensive = true;
+    if (matchingSteps.total - before > CHEAP_STEPS_MAX) this.chain.isExpensive = true;
     return result;
   }
 
   #run(pause: Pause | undefined): LocalReply | Pause | undefined {
-    const { headView } = this.#proxy;
+    const { headView } = this.proxy;
     headView.user = undefined;
-    this.#reset(headView, pause);
-    if (this.isProxied) this.#identifyClient();
+    this.begin(headView, pause);
     if (pause !== undefined) return this.#resume();
-    const { filters, byPosition } = this.#chain;
+    const { filters, byPosition } = this.chain;
     for (let i = 0; i < filters.length; i++) {
-      const filter = filters[i] as HttpFilter;
-      const result = filter.onRequest(this);
+      const filter = filters[i] as HttpFilter<unknown, Request>;
+      const result = filter.onRequest(this.request);
       if (result !== undefined) return this.#stop(result, byPosition.indexOf(filter));
     }
     return undefined;
   }
 
   #resume(): LocalReply | Pause | undefined {
-    const { byPosition } = this.#chain;
+    const { byPosition } = this.chain;
     for (this.#position = 0; this.#position < byPosition.length; this.#position++) {
-      const result = byPosition[this.#position]?.onRequest(this);
+      const result = byPosition[this.#position]?.onRequest(this.request);
       if (result !== undefined) return this.#stop(result, this.#position);
     }
     return undefined;
@@ -129,7 +115,7 @@ export class FilterManager implements FilterRequest {
   #stop(result: LocalReply | Pause, position: number): LocalReply | Pause {
     if (result.is === "paused") pausedAt.set(result, position);
     const stopped = this.#watched(result);
-    this.#reset(this.#proxy.headView, undefined);
+    this.reset(this.proxy.headView, undefined);
     return stopped;
   }
 
@@ -140,27 +126,26 @@ export class FilterManager implements FilterRequest {
       : watchedReply(result, watchers);
   }
 
-  #reset(view: RequestView, pause: Pause | undefined): void {
+  /** Prepares for one pass through the chain. */
+  protected begin(view: RequestView, pause: Pause | undefined): void {
+    this.reset(view, pause);
+  }
+
+  protected reset(view: RequestView, pause: Pause | undefined): void {
     this.view = view;
     this.pause = pause;
     this.overridden = NO_NAMES;
     this.#watchers = undefined;
   }
 
-  #identifyClient(): void {
-    const { caller, inbound, view } = this;
-    const address = clientAddress({ caller, destination: inbound.reached, request: view });
-    this.clientKey = networkOf(address);
-  }
-
   /** Takes the routing result of an allowed request, and returns it with the filters' changes. */
   finish(routed: ForwardPlan | LocalReply | Pause): ForwardPlan | LocalReply | Pause {
-    const { afterRouting } = this.#chain;
+    const { afterRouting } = this.chain;
     if (routed.is !== "paused")
-      for (let i = 0; i < afterRouting.length; i++) afterRouting[i]?.onRouted?.(this);
+      for (let i = 0; i < afterRouting.length; i++) afterRouting[i]?.onRouted?.(this.request);
     const result = routed.is === "forward" ? this.#planFrom(routed) : this.#watched(routed);
     // A pause can hold a buffered body, which must not stay alive until the next request.
-    if (this.pause !== undefined) this.#reset(this.#proxy.headView, undefined);
+    if (this.pause !== undefined) this.reset(this.proxy.headView, undefined);
     return result;
   }
 
@@ -171,20 +156,7 @@ export class FilterManager implements FilterRequest {
     return this.#watchers === undefined ? plan : watchedPlan(plan, this.#watchers);
   }
 
-  /** Returns whether the request that opened a tunnel is still allowed. */
-  reauthorize(request: RequestView): boolean {
-    const { workload, reached: destination, serverName } = this.inbound;
-    // Runs without an audit filter too, so that the log notices a policy that is added later.
-    const attributes = { caller: this.caller, destination, request, serverName };
-    this.#proxy.policyLog.recordTunnel(workload, attributes);
-    this.#reset(request, undefined);
-    if (this.isProxied) this.#identifyClient();
-    const isAllowed = this.#chain.filters.every((filter) => filter.onTunnel?.(this) === undefined);
-    this.#reset(this.#proxy.headView, undefined);
-    return isAllowed;
-  }
-
-  // ---- FilterRequest, used by the filters
+  // ---- ChainRequest, used by the filters
 
   get hasPassed(): boolean {
     for (let pause = this.pause; pause !== undefined; pause = pause.before)
@@ -198,16 +170,12 @@ export class FilterManager implements FilterRequest {
     return mutateHead(this.head, mutation) ? undefined : localReply(FAILURES.head_too_long);
   }
 
-  watchResponse<State>(filter: HttpFilter<State>, state: State): void {
+  watchResponse<State>(filter: Pick<HttpFilter<State>, "onResponse">, state: State): void {
     const watcher: ResponseWatcher = (response) => filter.onResponse?.(response, state);
     this.#watchers = [watcher, ...(this.#watchers ?? [])];
   }
 
-  recordDenial(why: DenialReason): string {
-    const { inbound, caller, view: request } = this;
-    const about = { ...deniedAt(inbound), caller, request, serverName: inbound.serverName };
-    return this.#proxy.deps.decisions.record({ ...why, ...about });
-  }
+  abstract recordDenial(why: DenialReason, view?: RequestView): string;
 
   deny(reply: LocalReply, why: DenialReason): LocalReply {
     return withDecision(reply, this.recordDenial(why));

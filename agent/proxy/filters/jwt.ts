@@ -174,7 +174,7 @@ export class JwtAuthenticator {
       this.#verifier,
     );
     const found = this.#reader.check(view.head, wallMs, pause instanceof TokenWait);
-    if (found?.is === "paused") return found;
+    if (found?.is === "paused") return Object.assign(found, { before: pause });
     if (found?.is === "verified") view.user = found;
     return undefined;
   }

@@ -27,7 +27,7 @@ import { CLIENT_CERTIFICATE, fitCertificate, gatewayFields } from "../context/id
 import type { MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { FilterManager } from "../filters/filter-manager.ts";
+import { InboundFilters } from "../filters/inbound-filters.ts";
 import { withCors } from "../filters/router/cors.ts";
 import { DelayedReply } from "../filters/router/fault-delay.ts";
 import { RouteSteps } from "../filters/router/routing.ts";
@@ -54,7 +54,7 @@ export class GatewayHandler implements RequestHandler {
   #view: MeshView;
   /** Undefined if the port stopped being a gateway port after the connection was opened. */
   #listener: GatewayListener | undefined;
-  #filters: FilterManager | undefined;
+  #filters: InboundFilters | undefined;
   #routing: GatewayRouting | undefined;
   #families: OutboundFamilies;
   /** The current request's client. Other clients of the same proxy share this handler. */
@@ -82,7 +82,7 @@ export class GatewayHandler implements RequestHandler {
   #useListener(listener: GatewayListener | undefined): void {
     this.#listener = listener;
     const inbound = listener && inboundOf(listener);
-    const filters = inbound && new FilterManager(this.#proxy, inbound, this.#caller);
+    const filters = inbound && new InboundFilters(this.#proxy, inbound, this.#caller);
     this.#filters = filters;
     const serves = listener?.serves;
     this.#routing =
@@ -259,7 +259,7 @@ const HTTPS: HttpRoute = {
 class GatewayRouting extends RouteSteps {
   readonly request: RequestView;
   readonly #caller: Caller;
-  readonly #filters: FilterManager;
+  readonly #filters: InboundFilters;
   readonly #hosts: ReturnType<typeof virtualHostsOf>;
   readonly #listener: GatewayListener;
   /** True if another server on the port accepts clients differently from this one. */
@@ -269,7 +269,7 @@ class GatewayRouting extends RouteSteps {
     proxy: ProxyContext,
     listener: GatewayListener,
     http: GatewayHttp,
-    filters: FilterManager,
+    filters: InboundFilters,
     isHttp2: boolean,
   ) {
     super(proxy, listener.client, isHttp2);

@@ -15,7 +15,7 @@ import {
 } from "../context/gateway-listener.ts";
 import type { MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { FilterManager } from "../filters/filter-manager.ts";
+import { InboundFilters } from "../filters/inbound-filters.ts";
 import { isAllowedAt } from "../gateway/tcp.ts";
 import { viewOf } from "../http/request/head-view.ts";
 import type { TunnelFacts } from "../http/tunnel.ts";
@@ -144,7 +144,7 @@ function restoreTunnel(
   const { inbound, outbound, gateway } = facts.role;
   const request = viewOf(facts.request);
   const admits = (port: Inbound | undefined, caller: Caller): boolean =>
-    port !== undefined && new FilterManager(proxy, port, caller).reauthorize(request);
+    port !== undefined && new InboundFilters(proxy, port, caller).reauthorize(request);
   const isAllowed = (): boolean => {
     const { view } = proxy;
     if (inbound !== undefined)

@@ -25,7 +25,7 @@ import {
 import { callerFields, clientOf, fitCertificate } from "../context/identity-headers.ts";
 import type { MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext, RefusalReason } from "../context/proxy-context.ts";
-import { FilterManager } from "../filters/filter-manager.ts";
+import { InboundFilters } from "../filters/inbound-filters.ts";
 import type { RequestHandler } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";
 import type { Pause } from "../http/paused-request.ts";
@@ -117,7 +117,7 @@ class InboundHandler implements RequestHandler {
   #inbound: Inbound;
   #view: MeshView;
   /** Undefined if the port was removed after the connection was opened. */
-  #filters: FilterManager | undefined;
+  #filters: InboundFilters | undefined;
   #fields: { readonly own: Uint8Array; readonly forwarded: Uint8Array };
   #plan: ForwardPlan;
   #family: RequestFamily | undefined;
@@ -128,7 +128,7 @@ class InboundHandler implements RequestHandler {
     this.#view = inbound.view;
     this.#arrival = arrival;
     this.#caller = caller;
-    this.#filters = new FilterManager(proxy, inbound, caller);
+    this.#filters = new InboundFilters(proxy, inbound, caller);
     this.#plan = this.#buildPlan();
     this.#fields = fieldsOf(inbound, caller);
   }
@@ -235,7 +235,7 @@ class InboundHandler implements RequestHandler {
     if (view === undefined || view === this.#view) return;
     this.#view = view;
     const inbound = refreshInbound(view, this.#inbound, this.#arrival);
-    this.#filters = inbound && new FilterManager(this.#proxy, inbound, this.#caller);
+    this.#filters = inbound && new InboundFilters(this.#proxy, inbound, this.#caller);
     if (inbound === undefined) return;
     this.#inbound = inbound;
     this.#fields = fieldsOf(inbound, this.#caller);

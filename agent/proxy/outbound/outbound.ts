@@ -19,6 +19,7 @@ import {
 import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
+import { OutboundFilters } from "../filters/outbound-filters.ts";
 import { DelayedReply } from "../filters/router/fault-delay.ts";
 import { Routing } from "../filters/router/routing.ts";
 import type { Exchange } from "../http/exchange.ts";
@@ -128,6 +129,9 @@ class OutboundHandler implements RequestHandler {
   #client: ClientView;
   #destination: ResolvedDestination;
   #routing: Routing;
+  #hasFilters: boolean;
+  /** Created at its first use. */
+  #filters: OutboundFilters | undefined;
   #families: OutboundFamilies | undefined;
   #takesGrpcWeb: boolean | undefined;
 
@@ -152,6 +156,7 @@ class OutboundHandler implements RequestHandler {
     this.#original = original;
     this.#destination = resolveDestination(client.mesh, original, client);
     this.#routing = this.#newRouting();
+    this.#hasFilters = proxy.outboundFilterChain(client).filters.length > 0;
     this.#identity = client.identity;
     this.#wasUnknown = this.#destination.is === "unknown";
   }
@@ -176,7 +181,16 @@ class OutboundHandler implements RequestHandler {
   ): ForwardPlan | LocalReply | Pause {
     this.refresh();
     if (pause instanceof DelayedReply) return pause.reply;
-    return this.#routing.route(head, pause, from);
+    // A resumed request may have work left in a filter whose policy is gone.
+    if (!this.#hasFilters && pause === undefined) return this.#routing.route(head, pause, from);
+    this.#filters ??= new OutboundFilters(
+      this.#proxy,
+      this.#client,
+      this.#destination,
+      this.#original,
+    );
+    const filters = this.#filters;
+    return filters.run(pause, from) ?? filters.finish(this.#routing.route(head, pause, from));
   }
 
   fieldsFor(): Uint8Array {
@@ -209,6 +223,8 @@ class OutboundHandler implements RequestHandler {
     this.#client = view.clientOf(this.#client);
     this.#destination = resolveDestination(view, this.#original, this.#client);
     this.#routing = this.#newRouting();
+    this.#hasFilters = this.#proxy.outboundFilterChain(this.#client).filters.length > 0;
+    this.#filters = undefined;
     this.#families = undefined;
     this.#takesGrpcWeb = undefined;
     const [destination, original] = [this.#destination, this.#original];

@@ -40,7 +40,7 @@ import {
   type DataPlaneConfig,
 } from "../../../agent/proxy/connection/config.ts";
 import { DataPlane } from "../../../agent/proxy/data-plane.ts";
-import type { FilterFactory } from "../../../agent/proxy/filters/factory.ts";
+import type { FilterList } from "../../../agent/proxy/filters/chain.ts";
 import { RelayMover, type RelayMoverDeps } from "../../../agent/proxy/handover/relay-mover.ts";
 import { serveHbone } from "../../../agent/proxy/inbound/hbone.ts";
 import {
@@ -207,7 +207,7 @@ export interface FixtureOptions {
   readonly config?: Partial<DataPlaneConfig>;
   readonly accessLog?: AccessLogMode;
   /** Default: the filters that the agent ships. */
-  readonly filters?: readonly FilterFactory[] | undefined;
+  readonly filters?: FilterList | undefined;
   /** Addresses of the server's host that no snapshot names. Default: none. */
   readonly localAddresses?: readonly string[];
   /** Shared with other data planes, to simulate the threads of one agent. */

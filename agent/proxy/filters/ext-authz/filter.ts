@@ -10,7 +10,7 @@ import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
 import type { HeaderField } from "../../../policy/routing.ts";
 import { type Field, fieldsOf } from "../../../protocol/ext-authz/check.ts";
 import { traceFieldsOf } from "../../../protocol/trace-headers.ts";
-import type { FilterRequest, HttpFilter } from "../../context/http-filter.ts";
+import type { ChainRequest, FilterRequest, HttpFilter } from "../../context/http-filter.ts";
 import {
   CLIENT_CERTIFICATE,
   callerFields,
@@ -36,7 +36,7 @@ import {
 } from "./client.ts";
 
 /** Applies the mutations of the providers that have allowed the request. */
-const APPLY_MUTATIONS: HttpFilter<Allowed> = {
+const APPLY_MUTATIONS: HttpFilter<Allowed, ChainRequest> = {
   onRequest: (request) => request.pause && applyMutations(request, allowedIn(request.pause)),
   onResponse: (response, allowed) => response.mutate(allowed.response),
 };
@@ -46,7 +46,7 @@ const APPLY_MUTATIONS: HttpFilter<Allowed> = {
  * providers whose names sort before it.
  */
 function applyMutations(
-  request: FilterRequest,
+  request: ChainRequest,
   pending: Map<string, Allowed>,
   before?: string,
 ): LocalReply | undefined {

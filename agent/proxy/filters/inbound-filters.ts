@@ -1,0 +1,56 @@
+// The filter manager of one caller at an inbound or gateway port.
+import { networkOf } from "../../base/net/ip-text.ts";
+import { clientAddress } from "../../policy/authz/client-address.ts";
+import type { Caller, RequestView } from "../../policy/request-view.ts";
+import { deniedAt, type Inbound } from "../context/arrival.ts";
+import type { DenialReason, FilterRequest } from "../context/http-filter.ts";
+import { isGateway } from "../context/identity-headers.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
+import type { Pause } from "../http/paused-request.ts";
+import { FilterManager } from "./filter-manager.ts";
+
+export class InboundFilters extends FilterManager<FilterRequest> implements FilterRequest {
+  readonly inbound: Inbound;
+  /** Mesh members other than gateways are never trusted, because they could write any address. */
+  readonly isProxied: boolean;
+  protected readonly request: FilterRequest = this;
+
+  constructor(proxy: ProxyContext, inbound: Inbound, caller: Caller) {
+    super(proxy, proxy.filterChain(inbound), caller);
+    this.inbound = inbound;
+    this.isProxied =
+      inbound.reached.trustedProxies !== undefined &&
+      (caller.identity === undefined || isGateway(inbound, caller));
+  }
+
+  /** The network of the client that trusted proxies name for the current request. */
+  get client(): string | undefined {
+    return this.isProxied ? this.clientKey : undefined;
+  }
+
+  protected override begin(view: RequestView, pause: Pause | undefined): void {
+    super.begin(view, pause);
+    if (!this.isProxied) return;
+    const { caller, inbound } = this;
+    const address = clientAddress({ caller, destination: inbound.reached, request: view });
+    this.clientKey = networkOf(address);
+  }
+
+  /** Returns whether the request that opened a tunnel is still allowed. */
+  reauthorize(request: RequestView): boolean {
+    const { workload, reached: destination, serverName } = this.inbound;
+    // Runs without an audit filter too, so that the log notices a policy that is added later.
+    const attributes = { caller: this.caller, destination, request, serverName };
+    this.proxy.policyLog.recordTunnel(workload, attributes);
+    this.begin(request, undefined);
+    const isAllowed = this.chain.filters.every((filter) => filter.onTunnel?.(this) === undefined);
+    this.reset(this.proxy.headView, undefined);
+    return isAllowed;
+  }
+
+  recordDenial(why: DenialReason, request = this.view): string {
+    const { inbound, caller } = this;
+    const about = { ...deniedAt(inbound), caller, request, serverName: inbound.serverName };
+    return this.proxy.deps.decisions.record({ ...why, ...about });
+  }
+}
