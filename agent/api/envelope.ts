@@ -2,7 +2,6 @@
 // document as a supported kind, a Kubernetes kind to skip, an Istio kind that is not supported yet,
 // or unknown.
 
-import { envoyKindErrors, kindsOfEnvoy } from "./envoy-kinds.ts";
 import {
   apiVersionsOf,
   groupOf,
@@ -61,8 +60,6 @@ export function envelopeOf(document: unknown): Envelope {
     return { ...nothing, title: titleOf(kind, metadata), findings };
   }
   const title = titleOf(kind, metadata);
-  if (kindsOfEnvoy(groupOf(apiVersion)).includes(kind))
-    return { ...nothing, apiVersion, title, findings: envoyKindErrors(kind, spec) };
   const known = findKind(apiVersion, kind, findings);
   if (known === undefined) return { ...nothing, apiVersion, title, findings };
   for (const name of Object.keys(document)) {
@@ -109,11 +106,7 @@ function findKind(apiVersion: string, kind: string, findings: Finding[]): Kind |
   const ours = KIND_NAMES.filter((name) => group !== "" && KINDS[name].group === group);
   if (ours.length > 0 || NOT_YET[group] !== undefined) {
     const names = ours.map((one) => typeOf(one).kind);
-    const near = suggest(kind, [
-      ...names,
-      ...Object.keys(NOT_YET[group] ?? {}),
-      ...kindsOfEnvoy(group),
-    ]);
+    const near = suggest(kind, [...names, ...Object.keys(NOT_YET[group] ?? {})]);
     return refuse(
       "kind",
       `${kind} is not a kind of ${group}${near === undefined ? "" : `; did you mean \`${near}\`?`}`,

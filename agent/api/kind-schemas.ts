@@ -2,6 +2,8 @@
 // Maps each kind to its schema. This file loads zod and every schema, so the agent's startup path
 // may import only its types.
 import type * as z from "zod";
+import { envoyFilterSchema } from "./extensions/envoy-filter.ts";
+import { trafficExtensionSchema, wasmPluginSchema } from "./extensions/traffic-extension.ts";
 import { backendTlsPolicySchema } from "./gateway-api/backend-tls-policy.ts";
 import { tcpRouteSchema, tlsRouteSchema, udpRouteSchema } from "./gateway-api/connection-route.ts";
 import {
@@ -53,6 +55,9 @@ export const KIND_SCHEMAS = {
   RequestAuthentication: requestAuthenticationSchema,
   AuthorizationPolicy: authorizationPolicySchema,
   Telemetry: telemetrySchema,
+  TrafficExtension: trafficExtensionSchema,
+  WasmPlugin: wasmPluginSchema,
+  EnvoyFilter: envoyFilterSchema,
   RateLimit: rateLimitSchema,
   ConcurrencyLimit: concurrencyLimitSchema,
   Rollout: rolloutSchema,

@@ -94,6 +94,19 @@ const ROUTE = {
   ifUnsupported: "ignore",
   ifFieldUnsupported: "drop",
 } as const;
+const PLUGIN = {
+  group: "extensions.istio.io",
+  versions: ["v1alpha1"],
+  shortNames: [],
+  appliesTo: "workloads",
+  rootSelector: "mesh",
+  isReferenced: false,
+  sentTo: "namespace",
+  role: "admin", // its code runs in agents that serve other namespaces too
+  recompiles: "targets",
+  ifUnsupported: "deny",
+  ifFieldUnsupported: "custom",
+} as const;
 /** These routes were served as alpha versions for years before v1. */
 const ALPHA_ROUTE_VERSIONS = ["v1", "v1alpha3", "v1alpha2"];
 
@@ -247,6 +260,14 @@ const TABLE = {
     recompiles: "targets",
     ifUnsupported: "ignore",
     ifFieldUnsupported: "drop",
+  },
+  TrafficExtension: { ...PLUGIN, plural: "trafficextensions" },
+  WasmPlugin: { ...PLUGIN, plural: "wasmplugins" },
+  EnvoyFilter: {
+    ...PLUGIN,
+    group: NETWORKING.group,
+    versions: ["v1alpha3"],
+    plural: "envoyfilters",
   },
   RateLimit: {
     ...IRONMESH,

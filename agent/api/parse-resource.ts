@@ -5,6 +5,8 @@ import * as z from "zod";
 import { err, ok, type Problem, type Result } from "../base/result.ts";
 import { withoutEmpty } from "./empty-fields.ts";
 import { type Envelope, envelopeOf } from "./envelope.ts";
+import type { EnvoyFilterSpec } from "./extensions/envoy-filter.ts";
+import { readPatches } from "./extensions/envoy-patches.ts";
 import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
 import { typeOf } from "./kinds.ts";
 import { destinationRuleSpec } from "./networking/destination-rule.ts";
@@ -91,7 +93,8 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
   }
 
   const { spec: schema }: KindSchema = KIND_SCHEMAS[found.kind];
-  const takesEmpty = ROUTING.test(found.apiVersion) && found.kind !== "ReferenceGrant";
+  const takesEmpty =
+    ROUTING.test(found.apiVersion) && !["ReferenceGrant", "EnvoyFilter"].includes(found.kind);
   const spec = takesEmpty
     ? withoutEmpty(schema, found.spec, {
         hasZeros: found.apiVersion.startsWith("networking.istio.io/"),
@@ -285,6 +288,11 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
       ]),
     );
   }
+  if (kind === "EnvoyFilter")
+    return readPatches((spec as EnvoyFilterSpec).configPatches).findings.map(({ path, reason }) => [
+      ["spec", ...path],
+      reason,
+    ]);
   if (kind === "ServiceEntry") return serviceEntryWarnings(serviceEntrySpec.parse(spec));
   // The spec is valid, and parsing it again would parse every regex again.
   if (kind === "VirtualService") return routeWarnings(spec as VirtualServiceSpec);

@@ -27,6 +27,15 @@ export function specOf<K extends Kind>(doc: ResourceDocument, kind: K): SpecOfKi
   return lacksHosts ? { ...spec, hosts: [] } : spec;
 }
 
+type Targeting = Pick<SpecOfKind["AuthorizationPolicy"], "selector" | "targetRefs">;
+
+/** The fields by which a policy selects workloads. An EnvoyFilter has other names for the selector. */
+export function targetingOf({ kind, spec }: Pick<ResourceDocument, "kind" | "spec">): Targeting {
+  if (kind !== "EnvoyFilter") return spec ?? {};
+  const { workloadSelector, targetRefs } = (spec ?? {}) as SpecOfKind["EnvoyFilter"];
+  return { selector: workloadSelector && { matchLabels: workloadSelector.labels }, targetRefs };
+}
+
 export const readVirtualService = (doc: ResourceDocument) => specOf(doc, "VirtualService");
 export const readDestinationRule = (doc: ResourceDocument) => specOf(doc, "DestinationRule");
 export const readGateway = (doc: ResourceDocument) => specOf(doc, "Gateway");

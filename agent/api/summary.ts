@@ -1,9 +1,10 @@
 // Summarises a resource in one line, for tables. A kind without a case lists the fields that it sets.
 
+import { pluginCodesOf } from "./extensions/plugin-resources.ts";
 import type { ListenersSpec } from "./gateway-api/gateway-api.ts";
 import type { RolloutSpec } from "./ironmesh/rollout.ts";
 import { isKind, kindOf } from "./kinds.ts";
-import { specOf } from "./resource.ts";
+import { specOf, targetingOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 import type { AuthorizationPolicySpec } from "./security/security.ts";
 
@@ -67,6 +68,10 @@ export function summaryOf(doc: ResourceDocument): string {
       const { selector, maxRequests = "as many as measured" } = specOf(doc, "ConcurrencyLimit");
       return `${maxRequests} at once for ${selected(selector?.matchLabels)}`;
     }
+    case "TrafficExtension":
+    case "WasmPlugin":
+    case "EnvoyFilter":
+      return `${count(pluginCodesOf(doc).length, "plug-in")} for ${targetsText(targetingOf(doc))}`;
     case "Rollout": {
       const { from, to } = specOf(doc, "Rollout");
       const { phase, weight } = doc.status ?? { phase: "new", weight: 0 };

@@ -1,4 +1,5 @@
 // A plug-in in the snapshot. TrafficExtension, WasmPlugin and EnvoyFilter all compile to this form.
+import type { PolicyScope } from "./policy-scope.ts";
 
 /** In chain order: before authentication, before authorization, after it, and before routing. */
 export type PluginPhase = "authn" | "authz" | "stats" | "router";
@@ -13,6 +14,8 @@ export interface PluginConfig {
   readonly phase: PluginPhase;
   /** The plug-in runs where any entry matches. Never empty. */
   readonly match: readonly PluginMatch[];
+  /** From `targetRefs`: a request must also be in this scope. Absent: all requests. */
+  readonly scope?: PolicyScope | undefined;
   readonly failStrategy: "close" | "open" | "reload";
   readonly code: LuaCode | WasmCode;
   /** Targets of HTTP calls by cluster name, in addition to Istio's `outbound|PORT||HOST` names. */
@@ -24,6 +27,12 @@ export interface PluginMatch {
   /** The workload's port, the dialled port, or the gateway's port. Absent: all ports. */
   readonly ports?: readonly number[] | undefined;
 }
+
+export const matchesListener = (
+  { match }: Pick<PluginConfig, "match">,
+  listener: PluginMatch["listener"],
+  port: number,
+): boolean => match.some((one) => one.listener === listener && (one.ports?.includes(port) ?? true));
 
 export interface LuaCode {
   readonly is: "lua";

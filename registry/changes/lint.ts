@@ -164,7 +164,7 @@ function selectorOf({ kind, spec }: ResourceDocument): readonly [path: string, w
     readonly workloadSelector?: { readonly labels?: Labels };
   };
   if (kind === "Gateway") return ["spec.selector", (selector as Labels | undefined) ?? {}];
-  return kind === "ServiceEntry"
+  return kind === "ServiceEntry" || kind === "EnvoyFilter"
     ? ["spec.workloadSelector.labels", workloadSelector?.labels ?? {}]
     : ["spec.selector.matchLabels", selector?.matchLabels ?? {}];
 }

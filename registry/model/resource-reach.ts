@@ -13,6 +13,7 @@ import {
   readServiceEntry,
   readSidecar,
   readVirtualService,
+  targetingOf,
   titleOf,
 } from "../../agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
@@ -29,7 +30,7 @@ import { type Labels, labelsMatch } from "../../agent/policy/match/labels.ts";
 import type { MeshIndex } from "./mesh-index.ts";
 
 type Workload = ReturnType<typeof policyTargetOf>;
-type Policy = Parameters<typeof policyScopeOf>[0]["spec"];
+type Policy = ReturnType<typeof targetingOf>;
 type Found = Pick<Reach, "scope"> & Partial<Reach>;
 
 const WHOLE_MESH = "the whole mesh";
@@ -90,7 +91,7 @@ export class ResourceReach {
     if (!isKind(kind) || isKindWith(kind, "appliesTo", "endpoints")) return undefined;
     if (isKindWith(kind, "appliesTo", "workloads")) {
       const { rootSelector } = KINDS[kind];
-      const found = this.#selected(namespace, document.spec as Policy, rootSelector === "mesh");
+      const found = this.#selected(namespace, targetingOf(document), rootSelector === "mesh");
       const hasRootSelector = namespace === ROOT_NAMESPACE && found.scope !== WHOLE_MESH;
       return hasRootSelector && rootSelector === "ignored" ? { ...found, workloads: [] } : found;
     }

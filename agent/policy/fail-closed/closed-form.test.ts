@@ -290,7 +290,7 @@ test("an unknown kind denies all traffic that it may protect, unless its API gro
     });
     expect(unknown).toEqual(["kind"]);
   }
-  expect(failClosedForm(at("EnvoyFilter", {}, "networking.istio.io/v1")).document).toBeUndefined();
+  expect(failClosedForm(at("Gadget", {}, "networking.istio.io/v1")).document).toBeUndefined();
 });
 
 test("an unknown version of a known kind is read by its known fields, and fails closed", () => {

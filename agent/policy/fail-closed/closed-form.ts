@@ -4,10 +4,11 @@
 // announced. ADR 40 has the reasons and the rules for new fields.
 
 import { groupOf, isKind, isKindWith, KINDS, type KindWith, kindOf } from "../../api/kinds.ts";
-import { titleOf } from "../../api/resource.ts";
+import { targetingOf, titleOf } from "../../api/resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { isMapping } from "../../api/schema/document.ts";
 import { closedAuthorization, denyAll } from "./closed-authorization.ts";
+import { closedPlugin } from "./closed-plugins.ts";
 import {
   closedConcurrencyLimit,
   closedMeshConfig,
@@ -75,7 +76,7 @@ export function failClosedForm(
   if (!capabilities.hasKind(kind)) {
     if (!restrictsAccess(document)) return { document: undefined, unknown: ["kind"] };
     const selecting = new FieldPath("spec", capabilities.fieldsOf("AuthorizationPolicy"));
-    const spec = denyAll(document.spec, new DocumentReader(), selecting);
+    const spec = denyAll(targetingOf(document), new DocumentReader(), selecting);
     return annotated(asPolicy(document, spec), ["kind"]);
   }
   if (!capabilities.hasVersion(apiVersion, kind))
@@ -147,6 +148,9 @@ const CLOSERS: Readonly<Record<KindWith<"ifFieldUnsupported", "custom">, Closer>
     const closed = closedTokens(document.spec, reader, path);
     return closed === undefined ? document : asPolicy(document, closed);
   },
+  TrafficExtension: closedPlugin,
+  WasmPlugin: closedPlugin,
+  EnvoyFilter: closedPlugin,
   RateLimit: (document, reader, path) => ({
     ...document,
     spec: closedRateLimit(document.spec, reader, path),

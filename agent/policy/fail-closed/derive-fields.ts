@@ -131,6 +131,7 @@ const CANDIDATES: Readonly<Record<string, readonly Candidate[]>> = {
   boolean: [{ form: "boolean" }],
   literal: [{ form: "true", accepts: [true], rejects: [false] }],
   number: [
+    { form: "integer", accepts: [-1], rejects: [1.5] },
     { form: "id", accepts: [0], rejects: [-1, 1.5] },
     { form: "port", accepts: [65_535], rejects: [0, 1.5, 65_536] },
     { form: "count", rejects: [0, 1.5] },

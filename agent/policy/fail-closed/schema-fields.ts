@@ -343,6 +343,86 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     tracing: "list",
     accessLogging: "list",
   },
+  "TrafficExtension.selector": {
+    matchLabels: "labels",
+  },
+  "TrafficExtension.targetRefs": {
+    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
+    group: "string",
+    name: "text",
+  },
+  "TrafficExtension": {
+    phase: ["UNSPECIFIED","UNSPECIFIED_PHASE","AUTHN","AUTHZ","STATS"],
+    priority: "integer",
+  },
+  "TrafficExtension.match": {
+    mode: ["UNDEFINED","CLIENT","SERVER","CLIENT_AND_SERVER"],
+  },
+  "TrafficExtension.match.ports": {
+    number: "port",
+  },
+  "TrafficExtension.wasm": {
+    url: "text",
+    sha256: "string",
+    imagePullPolicy: ["UNSPECIFIED_POLICY","IfNotPresent","Always"],
+    imagePullSecret: "text",
+    pluginName: "text",
+    pluginConfig: "mapping",
+    type: ["UNSPECIFIED_PLUGIN_TYPE","HTTP"],
+    failStrategy: ["FAIL_CLOSE","FAIL_OPEN","FAIL_RELOAD"],
+  },
+  "TrafficExtension.wasm.vmConfig.env": {
+    name: "text",
+    valueFrom: ["INLINE"],
+    value: "string",
+  },
+  "TrafficExtension.lua": {
+    inlineCode: "text",
+    failStrategy: ["FAIL_CLOSE","FAIL_OPEN","FAIL_RELOAD"],
+  },
+  "WasmPlugin.selector": {
+    matchLabels: "labels",
+  },
+  "WasmPlugin.targetRefs": {
+    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
+    group: "string",
+    name: "text",
+  },
+  "WasmPlugin": {
+    phase: ["UNSPECIFIED","UNSPECIFIED_PHASE","AUTHN","AUTHZ","STATS"],
+    priority: "integer",
+    url: "text",
+    sha256: "string",
+    imagePullPolicy: ["UNSPECIFIED_POLICY","IfNotPresent","Always"],
+    imagePullSecret: "text",
+    pluginName: "text",
+    pluginConfig: "mapping",
+    type: ["UNSPECIFIED_PLUGIN_TYPE","HTTP"],
+    failStrategy: ["FAIL_CLOSE","FAIL_OPEN","FAIL_RELOAD"],
+  },
+  "WasmPlugin.match": {
+    mode: ["UNDEFINED","CLIENT","SERVER","CLIENT_AND_SERVER"],
+  },
+  "WasmPlugin.match.ports": {
+    number: "port",
+  },
+  "WasmPlugin.vmConfig.env": {
+    name: "text",
+    valueFrom: ["INLINE"],
+    value: "string",
+  },
+  "EnvoyFilter.workloadSelector": {
+    labels: "labels",
+  },
+  "EnvoyFilter.targetRefs": {
+    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
+    group: "string",
+    name: "text",
+  },
+  "EnvoyFilter": {
+    priority: "integer",
+    configPatches: "list",
+  },
   "RateLimit.selector": {
     matchLabels: "labels",
   },

@@ -174,6 +174,7 @@ export const FORMS = {
   true: (value: unknown) => value === true,
   string: (value: unknown) => typeof value === "string",
   text: (value: unknown) => typeof value === "string" && value !== "",
+  integer: Number.isInteger,
   count: (value: unknown) => isNumber(value, 1),
   id: (value: unknown) => isNumber(value, 0),
   port: (value: unknown) => isNumber(value, 1, 65_535),

@@ -3,7 +3,7 @@
 
 import { KIND_NAMES, KINDS, type Kind, type KindWith, kindOf } from "../../../api/kinds.ts";
 import type { DestinationRuleSpec } from "../../../api/networking/destination-rule.ts";
-import { type SpecOfKind, specOf, titleOf } from "../../../api/resource.ts";
+import { type SpecOfKind, titleOf } from "../../../api/resource.ts";
 import type { ResourceDocument } from "../../../api/schema/document.ts";
 import { closedFor, failClosedForm } from "../../fail-closed/closed-form.ts";
 import { type WholeVirtualService, withDelegates } from "./delegates.ts";
@@ -11,6 +11,7 @@ import { type WholeGateway, withListenerSets } from "./listener-sets.ts";
 import { namespaceLabels } from "./namespace-selector.ts";
 import type { ProblemList, Rule } from "./rule.ts";
 
+type ExtensionKind = "TrafficExtension" | "WasmPlugin";
 type RulesByKind = { readonly [K in Kind]: readonly Rule<SpecOfKind[K]>[] };
 
 /**
@@ -19,8 +20,14 @@ type RulesByKind = { readonly [K in Kind]: readonly Rule<SpecOfKind[K]>[] };
  */
 export type Sources = Omit<
   RulesByKind,
-  "VirtualService" | "KubernetesGateway" | "ListenerSet" | KindWith<"sentTo", "none">
+  | "VirtualService"
+  | "KubernetesGateway"
+  | "ListenerSet"
+  | ExtensionKind
+  | KindWith<"sentTo", "none">
 > & {
+  /** With the WasmPlugins, because both kinds share one order. */
+  readonly TrafficExtension: readonly Rule<SpecOfKind[ExtensionKind]>[];
   readonly VirtualService: readonly Rule<WholeVirtualService>[];
   readonly KubernetesGateway: readonly Rule<WholeGateway>[];
 };
@@ -35,7 +42,9 @@ export function sortSources(
   problems: ProblemList,
 ): Sources {
   const inOrder = [...resources].sort(byAge).flatMap((doc) => enforceable(doc, problems));
-  const byKind = Map.groupBy(inOrder, kindOf);
+  const byKind = Map.groupBy(inOrder, (doc) =>
+    doc.kind === "WasmPlugin" ? "TrafficExtension" : kindOf(doc),
+  );
   const { ListenerSet, ...rules } = Object.fromEntries(
     KIND_NAMES.map((kind) => [kind, rulesOf(kind, byKind.get(kind) ?? [])]),
   ) as unknown as RulesByKind;
@@ -60,7 +69,7 @@ function rulesOf(kind: Kind, documents: ResourceDocument[]): Rule<unknown>[] {
     labels: doc.metadata.labels ?? {},
     annotations: doc.metadata.annotations,
     title: titleOf(doc),
-    spec: specOf(doc, kind),
+    spec: doc.spec,
     ...(doc.status === undefined ? {} : { status: doc.status }),
     ...(closedFor(doc).length === 0 ? {} : { isFailClosed: true as const }),
   }));

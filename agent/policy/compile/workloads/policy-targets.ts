@@ -69,7 +69,7 @@ export interface PolicyTarget {
   readonly serves?: readonly ServedListener[];
 }
 
-interface Policy {
+export interface Policy {
   readonly namespace: string;
   readonly spec: {
     readonly selector?: { readonly matchLabels?: Labels | undefined } | undefined;

@@ -28,6 +28,7 @@ import { compileAuthorization } from "./authorization.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
+import { compilePlugins } from "./plugins.ts";
 import {
   listenersServed,
   type PolicyTarget,
@@ -45,6 +46,7 @@ const FILTER_COMPILERS: {
 } = {
   rateLimits: compileRateLimits,
   concurrencyLimit: compileConcurrencyLimit,
+  plugins: compilePlugins,
 };
 
 interface WorkloadsDeps {
@@ -139,6 +141,8 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       ...filterConfigsOf({
         ...deps,
         workload,
+        target,
+        inboundPorts: ports,
         undeclared: portsIn(undeclared),
         ignoresTrailingSlash: ignoresSlashIn(deps.sources),
       }),

@@ -1,11 +1,7 @@
-// Rejects the Istio kinds that configure Envoy itself, because the mesh runs no Envoy. For the most
-// common patches, the error names the equivalent feature.
+// The error for an EnvoyFilter patch that is no plug-in. It names the patch and the equivalent feature.
+import { isMapping } from "../schema/document.ts";
+import { ProtoMessage } from "./proto-json.ts";
 
-import { isMapping } from "./schema/document.ts";
-import type { Finding } from "./schema/metadata.ts";
-
-const DECIDE =
-  "to authorize requests with your own program, write an AuthorizationPolicy with `action: CUSTOM`";
 const HEADERS = "for headers write `headers` in a VirtualService";
 
 type Advice = readonly [names: RegExp, instead: string];
@@ -15,8 +11,18 @@ type Advice = readonly [names: RegExp, instead: string];
  * a patch is used.
  */
 const FILTERS: readonly Advice[] = [
-  [/envoy\.lua|http\.lua\b/, `${HEADERS}; ${DECIDE}`],
-  [/http\.wasm\b|envoy\.wasm/, DECIDE],
+  [/luaperroute/, "test `:authority` or `:path` in the script of the HTTP_FILTER patch"],
+  [/network\.wasm/, "plug-ins see only HTTP. Restrict TCP with an AuthorizationPolicy"],
+  [
+    /dynamicmodule|http\.golang/,
+    "native code has no sandbox. Build it for proxy-wasm, and write a TrafficExtension",
+  ],
+  [
+    /extproc/,
+    "write a TrafficExtension that calls your service, or an AuthorizationPolicy with `action: CUSTOM`",
+  ],
+  [/compressor|http\.gzip|envoy\.gzip/, "compress responses in the app"],
+  [/grpcweb/, "write `protocol: GRPC-WEB` for the service's port"],
   [
     /extauthz/,
     "write an AuthorizationPolicy with `action: CUSTOM`, and its provider in the MeshConfig",
@@ -53,33 +59,14 @@ const SETTINGS: readonly Advice[] = [
   ],
 ];
 
-const KINDS_OF_ENVOY: Readonly<Record<string, readonly string[]>> = {
-  "networking.istio.io": ["EnvoyFilter"],
-  "extensions.istio.io": ["WasmPlugin", "TrafficExtension"],
-};
-
-export const kindsOfEnvoy = (group: string): readonly string[] => KINDS_OF_ENVOY[group] ?? [];
-
-/** The errors that explain why an Envoy-specific resource is rejected. */
-export function envoyKindErrors(kind: string, spec: unknown): Finding[] {
-  const refuse = (path: Finding["path"], reason: string): Finding => ({
-    path,
-    reason,
-    severity: "error",
-  });
-  const what = `${kind} configures Envoy, which does not run here`;
-  if (kind !== "EnvoyFilter") return [refuse(["kind"], `${what}: ${DECIDE}`)];
-  const patches =
-    isMapping(spec) && Array.isArray(spec["configPatches"]) ? spec["configPatches"] : [];
-  return [
-    refuse(["kind"], what),
-    ...patches.flatMap((one: unknown, i) => {
-      const instead = adviceFor(one);
-      return instead === undefined
-        ? []
-        : refuse(["spec", "configPatches", i], `has no effect here: ${instead}`);
-    }),
-  ];
+/** The reason for which a patch is rejected, to follow its path. */
+export function rejectionOf(written: unknown, advice = adviceFor(written)): string {
+  const root = new ProtoMessage(written);
+  const patch = root.message("patch");
+  const value = patch.message("value");
+  const name = value.any("typed_config").type || value.text("name");
+  const title = [root.text("apply_to"), patch.text("operation"), name].filter(Boolean).join(" ");
+  return `(${title.slice(0, 200) || "empty"}) is not supported, because it adds no Lua or Wasm filter: ${advice ?? "remove it. The mesh runs no Envoy"}`;
 }
 
 function adviceFor(given: unknown): string | undefined {

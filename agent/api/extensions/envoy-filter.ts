@@ -1,0 +1,42 @@
+// Schema of Istio's EnvoyFilter. The mesh runs no Envoy, so only plug-ins are accepted
+// (envoy-patches.ts). The error for any other patch names the equivalent feature.
+import * as z from "zod";
+import { across, fields, labels, nonEmptyList } from "../schema/schema-parts.ts";
+import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
+import { rejectionOf } from "./envoy-advice.ts";
+import { readPatches } from "./envoy-patches.ts";
+import { priority } from "./traffic-extension.ts";
+
+const envoyFilterSpec = fields({
+  workloadSelector: fields({
+    labels: labels.optional().describe("The workload must have all of these labels."),
+  })
+    .optional()
+    .describe(
+      "Workloads in this namespace that the resource applies to. In the root namespace, it selects in all namespaces. Default: all.",
+    ),
+  targetRefs,
+  priority: priority.describe(
+    "Patches apply in ascending priority, then those of the root namespace, then the older resource. Default 0.",
+  ),
+  configPatches: nonEmptyList(z.record(z.string(), z.unknown()))
+    .max(64)
+    .describe(
+      "Patches in Istio's form. HTTP_FILTER and EXTENSION_CONFIG patches may add a Lua or Wasm filter. A CLUSTER patch may add a name for a service that these filters call.",
+    ),
+}).check(
+  across((spec, report) => {
+    checkSelectorOrTargets({ ...spec, selector: spec.workloadSelector }, report);
+    const { others, findings } = readPatches(spec.configPatches);
+    for (const i of others) report(rejectionOf(spec.configPatches[i]), "configPatches", i);
+    for (const { severity, reason, path } of findings)
+      if (severity === "error") report(reason, ...path);
+  }),
+);
+export type EnvoyFilterSpec = z.infer<typeof envoyFilterSpec>;
+
+export const envoyFilterSchema = {
+  spec: envoyFilterSpec,
+  description:
+    "Runs the Lua and Wasm filters of an existing Istio mesh as plug-ins. Any other patch is rejected, and the error names the resource to write instead. Only admins may write it. Write a TrafficExtension for a new plug-in.",
+};

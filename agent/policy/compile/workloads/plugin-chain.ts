@@ -1,0 +1,157 @@
+// Orders a workload's plug-ins as Istio does. TrafficExtensions and WasmPlugins take their places
+// between the built-in filters by phase and priority. EnvoyFilters then patch that list.
+import {
+  type FilterPatch,
+  JWT_FILTER,
+  RBAC_FILTER,
+  ROUTER_FILTER,
+  readPatches,
+  STATS_FILTER,
+} from "../../../api/extensions/envoy-patches.ts";
+import type { PluginCode } from "../../../api/extensions/plugin-code.ts";
+import { extensionCode } from "../../../api/extensions/plugin-resources.ts";
+import { targetingOf } from "../../../api/resource.ts";
+import type { PluginConfig, PluginMatch } from "../../plugins.ts";
+import type { PolicyScope } from "../../policy-scope.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
+import type { Policy } from "./policy-targets.ts";
+
+export interface ChainInputs {
+  readonly sources: Pick<Sources, "TrafficExtension" | "EnvoyFilter">;
+  readonly rootNamespace: string;
+  readonly problems: ProblemList;
+  /** Undefined: the resource does not apply. */
+  scopeOf(policy: Policy): PolicyScope | undefined;
+}
+
+export interface ChainPlugin extends Pick<PluginConfig, "match" | "phase"> {
+  readonly rule: Rule<unknown>;
+  readonly scope: PolicyScope;
+  /** Undefined: its EXTENSION_CONFIG is missing. */
+  readonly code: PluginCode | undefined;
+  /** Those of the resource that has the code. */
+  readonly annotations: Rule<unknown>["annotations"];
+}
+
+interface Entry {
+  /** The filter's name in Envoy. */
+  readonly name: string;
+  /** For a built-in filter: the phase of the plug-ins before it. */
+  readonly phase: PluginConfig["phase"];
+  readonly plugin?: Omit<ChainPlugin, "phase">;
+}
+
+const ALL = ["inbound", "outbound", "gateway"] as const;
+/** Istio counts a gateway as a client (`workloadModeForListenerClass`). */
+const LISTENERS = {
+  UNDEFINED: ALL,
+  CLIENT_AND_SERVER: ALL,
+  CLIENT: ["outbound", "gateway"],
+  SERVER: ["inbound"],
+  ANY: ALL,
+  SIDECAR_INBOUND: ["inbound"],
+  SIDECAR_OUTBOUND: ["outbound"],
+  GATEWAY: ["gateway"],
+} as const;
+const PHASES = {
+  AUTHN: "authn",
+  AUTHZ: "authz",
+  STATS: "stats",
+  UNSPECIFIED: "router",
+  UNSPECIFIED_PHASE: "router",
+} as const;
+const BUILT_IN: readonly Entry[] = [
+  { name: JWT_FILTER, phase: "authn" },
+  { name: RBAC_FILTER, phase: "authz" },
+  { name: STATS_FILTER, phase: "stats" },
+  { name: ROUTER_FILTER, phase: "router" },
+];
+
+export function pluginChain(inputs: ChainInputs) {
+  const extensions = extensionEntries(inputs);
+  const chain = BUILT_IN.flatMap((filter) => [
+    ...extensions.filter(({ phase }) => phase === filter.phase),
+    filter,
+  ]);
+  const patches = patchesOf(inputs);
+  for (const patch of patches) {
+    if (patch.is !== "filter") continue;
+    const { rule, scope, name } = patch;
+    const warn = (reason: string) => inputs.problems.warn(rule.title, "spec.configPatches", reason);
+    const origin = patch.code
+      ? patch
+      : patches.filter((one) => one.is === "extension").findLast((one) => one.name === name);
+    if (origin === undefined)
+      warn(`refer to the missing EXTENSION_CONFIG \`${name}\`, so requests fail: add it`);
+    const match = matchOf(patch.context, patch.port === undefined ? [] : [patch.port]);
+    const plugin = {
+      rule,
+      scope,
+      match,
+      code: origin?.code,
+      annotations: origin?.rule.annotations,
+    };
+    const at = positionOf(patch, chain, warn);
+    chain.splice(at, 0, { name, phase: chain[at]?.phase ?? "router", plugin });
+  }
+  return {
+    plugins: chain.flatMap(({ plugin, phase }): ChainPlugin[] =>
+      plugin ? [{ ...plugin, phase }] : [],
+    ),
+    clusters: patches.filter((one) => one.is === "cluster"),
+  };
+}
+
+const matchOf = (mode: keyof typeof LISTENERS, ports: readonly number[]): PluginMatch[] =>
+  LISTENERS[mode].map((listener) => (ports.length === 0 ? { listener } : { listener, ports }));
+
+const priorityOf = ({ spec }: Rule<{ priority?: number | undefined }>) => spec.priority ?? 0;
+
+function extensionEntries({ sources, scopeOf }: ChainInputs): Entry[] {
+  return sources.TrafficExtension.toSorted((a, b) => priorityOf(b) - priorityOf(a)).flatMap(
+    (rule) => {
+      const scope = scopeOf(rule);
+      if (scope === undefined) return [];
+      const { spec, annotations } = rule;
+      const match = (spec.match?.length ? spec.match : [{}]).flatMap(({ mode, ports = [] }) =>
+        matchOf(
+          mode ?? "UNDEFINED",
+          ports.map(({ number }) => number),
+        ),
+      );
+      const kind = "url" in spec ? "wasmplugin" : "trafficextension";
+      return {
+        name: `extensions.istio.io/${kind}/${rule.namespace}.${rule.name}`,
+        phase: PHASES[spec.phase ?? "UNSPECIFIED"],
+        plugin: { rule, scope, match, code: extensionCode(spec), annotations },
+      };
+    },
+  );
+}
+
+function patchesOf({ sources, scopeOf, rootNamespace }: ChainInputs) {
+  const rankOf = ({ namespace }: Rule<unknown>): number => (namespace === rootNamespace ? 0 : 1);
+  return sources.EnvoyFilter.toSorted(
+    (a, b) => priorityOf(a) - priorityOf(b) || rankOf(a) - rankOf(b),
+  ).flatMap((rule) => {
+    const scope = scopeOf({ ...rule, spec: targetingOf({ ...rule, kind: "EnvoyFilter" }) });
+    if (scope === undefined) return [];
+    return readPatches(rule.spec.configPatches).patches.map((patch) => ({ ...patch, rule, scope }));
+  });
+}
+
+function positionOf(
+  { neighbour, isAfter }: FilterPatch,
+  chain: readonly Entry[],
+  warn: (reason: string) => void,
+): number {
+  if (neighbour === undefined) return 0;
+  const at = chain.findIndex(({ name }) => name === neighbour);
+  if (at >= 0) return isAfter ? at + 1 : at;
+  // Istio drops such a patch. That would silently remove a plug-in that restricts access.
+  warn(
+    `name the filter \`${neighbour}\`, which is not in the chain: the plug-in runs just before routing`,
+  );
+  return chain.length - 1;
+}

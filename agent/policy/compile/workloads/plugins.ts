@@ -1,0 +1,119 @@
+// Compiles the TrafficExtensions, WasmPlugins and EnvoyFilters of a workload to its plug-ins.
+import { pinnedDigest } from "../../../api/extensions/module-source.ts";
+import type { PluginCode } from "../../../api/extensions/plugin-code.ts";
+import { matchesListener, type PluginConfig } from "../../plugins.ts";
+import type { FilterInputs } from "./filter-inputs.ts";
+import { type ChainInputs, type ChainPlugin, pluginChain } from "./plugin-chain.ts";
+import { policyScopeOf } from "./policy-targets.ts";
+
+declare module "../../local-workload.ts" {
+  interface FilterConfigs {
+    /** In chain order. Never empty. */
+    readonly plugins?: readonly PluginConfig[] | undefined;
+  }
+}
+
+const FAIL_STRATEGIES = { FAIL_CLOSE: "close", FAIL_OPEN: "open", FAIL_RELOAD: "reload" } as const;
+
+export function compilePlugins(inputs: FilterInputs): readonly PluginConfig[] | undefined {
+  const { sources, target, workload, hosts, problems } = inputs;
+  if (sources.TrafficExtension.length + sources.EnvoyFilter.length === 0) return undefined;
+  const { rootNamespace } = inputs.mesh;
+  const scopeOf: ChainInputs["scopeOf"] = (policy) => policyScopeOf(policy, target, rootNamespace);
+  const chain = pluginChain({ sources, rootNamespace, problems, scopeOf });
+  const isGateway = workload.spec.process.agent === true;
+  const plugins = chain.plugins.flatMap((plugin) => {
+    // `targetRefs` select requests to the targets, not those that the targets send.
+    const match = plugin.match.filter(({ listener }) =>
+      listener === "outbound"
+        ? !isGateway && plugin.scope.ports === undefined
+        : isGateway || listener === "inbound",
+    );
+    return match.length === 0 ? [] : [{ ...plugin, match }];
+  });
+  for (const plugin of plugins) warnAboutBypasses(plugin, inputs);
+  const clusters = chain.clusters.map(({ name, host, port }) => [
+    name,
+    { host: hosts.resolve(host, workload.namespace), port },
+  ]);
+  return plugins.length === 0 ? undefined : pluginConfigs(plugins, Object.fromEntries(clusters));
+}
+
+/** Further plug-ins of one name get the suffixes `#2`, `#3` and so on. */
+export function pluginConfigs(
+  plugins: readonly ChainPlugin[],
+  clusters: PluginConfig["clusters"],
+): PluginConfig[] {
+  const counts = new Map<string, number>();
+  return plugins.map(({ rule, phase, match, scope, code, annotations }) => {
+    const name = `${rule.namespace}/${rule.name}`;
+    const count = (counts.get(name) ?? 0) + 1;
+    counts.set(name, count);
+    const strategy = code?.failStrategy ?? (code?.is === "lua" ? "FAIL_RELOAD" : "FAIL_CLOSE");
+    const behaviour = {
+      failStrategy: FAIL_STRATEGIES[strategy],
+      code: compileCode(code, annotations),
+      clusters,
+    };
+    return {
+      name: count === 1 ? name : `${name}#${count}`,
+      namespace: rule.namespace,
+      revision: revisionOf(JSON.stringify(behaviour)),
+      phase,
+      match,
+      ...(scope.ports === undefined ? {} : { scope }),
+      ...behaviour,
+    };
+  });
+}
+
+/** Code without a known module gets an empty `sha256`, so it fails as a missing module does. */
+export function compileCode(
+  code: PluginCode | undefined,
+  annotations: ChainPlugin["annotations"],
+): PluginConfig["code"] {
+  if (code?.is === "lua") return { is: "lua", source: code.source };
+  const { rootId = "", configuration = "", vmConfiguration = "", env = {}, module } = code ?? {};
+  const sha256 = (module && (pinnedDigest(annotations, module) ?? module.sha256)) ?? "";
+  return { is: "wasm", sha256, rootId, configuration, vmConfiguration, env };
+}
+
+/** A 64-bit checksum. Only admins write the text, so it need not resist chosen collisions. */
+function revisionOf(text: string): string {
+  let [low, high] = [0x811c9dc5, text.length];
+  for (let i = 0; i < text.length; i++) {
+    low = Math.imul(low ^ text.charCodeAt(i), 0x01000193);
+    high = Math.imul(high ^ (high >>> 15) ^ low, 0x85ebca6b);
+  }
+  return [high, low].map((half) => (half >>> 0).toString(16).padStart(8, "0")).join("");
+}
+
+function warnAboutBypasses(
+  plugin: ChainPlugin,
+  { workload, inboundPorts, problems }: FilterInputs,
+): void {
+  const owner = `${workload.namespace}/${workload.name}`;
+  const warn = (reason: string) => problems.warn(plugin.rule.title, "spec", reason);
+  if (
+    workload.spec.process.agent === true &&
+    !plugin.match.some(({ listener }) => listener === "gateway")
+  )
+    warn(
+      `does not apply to the listeners of the gateway ${owner}: they need the mode CLIENT or the context GATEWAY`,
+    );
+  for (const { appPort, protocol } of inboundPorts) {
+    if (
+      !matchesListener(plugin, "inbound", appPort) ||
+      plugin.scope.ports?.includes(appPort) === false
+    )
+      continue;
+    if (protocol === "auto")
+      warn(
+        `sees only traffic that is detected as HTTP on port ${appPort} of ${owner}: declare \`protocol: HTTP\``,
+      );
+    else if (protocol !== "http")
+      warn(
+        `does not see port ${appPort} of ${owner}, which is not HTTP: restrict it with an AuthorizationPolicy`,
+      );
+  }
+}
