@@ -444,7 +444,7 @@ test("RateLimit: a bucket holds at most a million and refills within a day", () 
     "spec.limits[0].burst must be at most 1000000",
   ]);
   expect(limits({ requests: 1, per: "1h", burst: 25 })).toEqual([
-    "spec.limits[0] must refill within 24h: raise requests, or lower per or burst",
+    "spec.limits[0] must refill within 24h: raise requests, lower per or burst, or set `scope: MESH`",
   ]);
 });
 
@@ -454,7 +454,7 @@ test("RateLimit: empty or invalid limits are rejected", () => {
   ]);
   expect(limits({ requests: 0 })[0]).toStartWith("spec.limits[0].requests must be a whole number");
   expect(limits({ by: {} })[0]).toStartWith(
-    "spec.limits[0].by must name identity, address or header",
+    "spec.limits[0].by must name identity, address, claim or header",
   );
   expect(limits({ by: { header: "a b" } })).toEqual([
     "spec.limits[0].by.header must be the name of a header",

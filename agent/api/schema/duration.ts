@@ -11,6 +11,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
   m: 60_000,
   h: 3_600_000,
 };
+const DAY_MS = 86_400_000;
 const WHOLE = /^(?:[0-9]+(?:\.[0-9]*)?(?:ns|us|µs|ms|s|m|h))+$/;
 const PART = /([0-9]+(?:\.[0-9]*)?)(ns|us|µs|ms|s|m|h)/g;
 
@@ -21,14 +22,15 @@ export const DURATION_MAX_MS = 2 ** 31 - 1;
  * Returns whole milliseconds, rounded. Accepts Go's duration syntax without a sign, as Kubernetes
  * does for Istio's fields.
  */
-export function parseDuration(text: string): Result<number, string> {
+export function parseDuration(text: string, maxMs = DURATION_MAX_MS): Result<number, string> {
   if (text === "0") return ok(0);
   if (text.length > 64 || !WHOLE.test(text))
     return err('must be a duration such as "1.5s", "250ms" or "1h30m"');
   let ms = 0;
   for (const [, count = "", unit = ""] of text.matchAll(PART))
     ms += Number(count) * (UNIT_MS[unit] ?? Number.NaN);
-  if (!(ms <= DURATION_MAX_MS)) return err("must be a duration of at most 24 days");
+  if (!(ms <= maxMs))
+    return err(`must be a duration of at most ${Math.floor(maxMs / DAY_MS)} days`);
   return ok(Math.round(ms));
 }
 
@@ -37,4 +39,11 @@ export function durationMs(text: string): number {
   const parsed = parseDuration(text);
   if (!parsed.ok) throw new Error(`duration was not validated: ${parsed.error}`);
   return parsed.value;
+}
+
+/** The period of a rate limit in milliseconds: a duration or whole days ("30d"), up to 31 days. */
+export function parsePeriod(text: string): Result<number, string> {
+  const hours = text.replace(/^([0-9]{1,9})d$/, (_, days) => `${24 * Number(days)}h`);
+  const parsed = parseDuration(hours, 31 * DAY_MS);
+  return parsed.ok && parsed.value < 1 ? err("must be at least 1ms") : parsed;
 }

@@ -4,7 +4,7 @@
 
 import * as z from "zod";
 import { isAscii } from "../../base/bytes.ts";
-import { parseDuration } from "./duration.ts";
+import { parseDuration, parsePeriod } from "./duration.ts";
 import { regexReason } from "./regex.ts";
 import { suggest } from "./suggest.ts";
 
@@ -170,6 +170,12 @@ export const duration = text((v) => {
   const parsed = parseDuration(v);
   if (!parsed.ok) return parsed.error;
   return parsed.value >= 1 ? undefined : "must be at least 1ms";
+});
+
+/** A duration or whole days, up to 31 days. */
+export const period = text((v) => {
+  const parsed = parsePeriod(v);
+  return parsed.ok ? undefined : parsed.error;
 });
 
 /** A duration, or `0s`, which disables the limit. */

@@ -265,10 +265,10 @@ test("a RateLimit with unknown parts counts more requests and allows fewer", () 
   expect(close({ ...limit, to: [{ operation: { ...GET, tenants: ["x"] } }] })).toEqual([
     { ...limit, to: [{ operation: GET }] },
   ]);
-  expect(close({ ...limit, by: { identity: true, claim: "sub" } })).toEqual([
+  expect(close({ ...limit, by: { identity: true, cookie: "id" } })).toEqual([
     { ...limit, by: { identity: true } },
   ]);
-  expect(close({ ...limit, by: { claim: "sub" } })).toEqual([limit]);
+  expect(close({ ...limit, by: { cookie: "id" } })).toEqual([limit]);
   const least = { name: "a", requests: 1, per: "24h", burst: 1 };
   for (const odd of [{ ...limit, unit: "DAY" }, { ...limit, requests: "5%" }, { name: "a" }])
     expect(close(odd)).toEqual([least]);

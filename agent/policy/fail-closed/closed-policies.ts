@@ -71,20 +71,19 @@ export function closedRateLimit(spec: unknown, reader: DocumentReader, path: Fie
 
 function readLimit(limit: unknown, reader: DocumentReader, path: FieldPath): Mapping {
   const before = reader.count;
-  const { name, to, by, requests, per, burst } = reader.read(limit, path);
-  if (requests === undefined && reader.count === before) reader.note(path.in("requests"));
+  const { name, to, by, outbound, ...numbers } = reader.read(limit, path);
+  if (numbers["cost"] !== undefined) reader.read(numbers["cost"], path.in("cost"));
+  const called = outbound === undefined ? {} : reader.read(outbound, path.in("outbound"));
+  if (numbers["requests"] === undefined && reader.count === before)
+    reader.note(path.in("requests"));
   const areNumbersKnown = reader.count === before;
   const operations = readAlternatives(to, "operation", reader, path.in("to"));
   const apart = by === undefined ? {} : reader.read(by, path.in("by"));
-  const numbers = {
-    requests,
-    ...(per === undefined ? {} : { per }),
-    ...(burst === undefined ? {} : { burst }),
-  };
   return {
     name: name ?? "unknown",
     ...(operations === undefined ? {} : { to: operations }),
     ...(Object.keys(apart).length === 0 ? {} : { by: apart }),
+    ...(called["hosts"] === undefined ? {} : { outbound: called }),
     ...(areNumbersKnown ? numbers : CLOSED_LIMIT),
   };
 }

@@ -138,6 +138,7 @@ const CANDIDATES: Readonly<Record<string, readonly Candidate[]>> = {
   ],
   string: [
     { form: "string", accepts: [""] },
+    { form: "period", accepts: ["30d"], rejects: ["a", "0s"] },
     { form: "time", accepts: ["1m"], rejects: ["a", "0s"] },
     { form: "block", accepts: ["10.0.0.0/8"], rejects: ["a", "/a", "a/a"] },
     { form: "text" },

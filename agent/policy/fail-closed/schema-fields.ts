@@ -428,9 +428,17 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   },
   "RateLimit.limits": {
     name: "text",
+    scope: ["HOST","MESH"],
     requests: "count",
-    per: "time",
+    per: "period",
     burst: "count",
+    dryRun: "boolean",
+    responseHeaders: "boolean",
+    failureMode: ["DENY","ALLOW"],
+    timeout: "time",
+  },
+  "RateLimit.limits.outbound": {
+    hosts: "texts",
   },
   "RateLimit.limits.to.operation": {
     hosts: "texts",
@@ -445,7 +453,11 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   "RateLimit.limits.by": {
     identity: "true",
     address: "true",
+    claim: "text",
     header: "text",
+  },
+  "RateLimit.limits.cost": {
+    responseHeader: "text",
   },
   "ConcurrencyLimit.selector": {
     matchLabels: "labels",

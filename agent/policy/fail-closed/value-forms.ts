@@ -2,7 +2,7 @@
 // treated like an unknown field.
 
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
-import { parseDuration } from "../../api/schema/duration.ts";
+import { parseDuration, parsePeriod } from "../../api/schema/duration.ts";
 import {
   CIPHER_SUITES,
   hasBraces,
@@ -182,6 +182,7 @@ export const FORMS = {
     const parsed = typeof value === "string" ? parseDuration(value) : undefined;
     return parsed?.ok === true && parsed.value >= 1;
   },
+  period: (value: unknown) => typeof value === "string" && parsePeriod(value).ok,
   mapping: isMapping,
   list: Array.isArray,
   texts: listOf(() => true),
