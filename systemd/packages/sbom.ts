@@ -30,14 +30,27 @@ export interface SbomSubject {
   readonly epoch: number;
 }
 
+/** The interpreter of Lua plug-ins is committed as WebAssembly, and is not an npm package. */
+const LUA: Bundled = {
+  name: "lua",
+  version: "5.2.4",
+  license: "MIT",
+  directory: "agent/plugin/lua/interpreter",
+};
+
 /** Returns each name and version once, sorted. The paths in `metafiles` are relative to the working directory. */
 export function bundledPackages(metafiles: readonly Metafile[]): readonly Bundled[] {
-  const directories = metafiles
+  const paths = metafiles
     .flatMap(({ outputs }) => Object.values(outputs))
     .flatMap(({ inputs }) => Object.entries(inputs))
     .filter(([, { bytesInOutput }]) => bytesInOutput > 0)
-    .flatMap(([path]) => /^.*node_modules\/(?:@[^/]+\/)?[^/]+/.exec(path) ?? []);
+    .map(([path]) => path);
+  const directories = paths.flatMap(
+    (path) => /^.*node_modules\/(?:@[^/]+\/)?[^/]+/.exec(path) ?? [],
+  );
   const found = new Map<string, Bundled>();
+  if (paths.some((path) => path.startsWith(`${LUA.directory}/`)))
+    found.set(`${LUA.name}@${LUA.version}`, LUA);
   for (const directory of new Set(directories)) {
     const { name, version, license } = JSON.parse(
       readFileSync(`${directory}/package.json`, "utf8"),
@@ -92,9 +105,11 @@ export function sbomText(subject: SbomSubject, packages: readonly Bundled[]): st
   const purl = `pkg:generic/ironmesh@${encodeURIComponent(version)}?arch=${architecture}`;
   const runtime = component("platform", "bun", Bun.version, npmUrl("bun", Bun.version), "MIT");
   const libraries = runtimeLibraries();
-  const bundled = packages.map(({ name, version, license }) =>
-    component("library", name, version, npmUrl(name, version), license),
-  );
+  const bundled = packages.map(({ name, version, license, directory }) => {
+    const url =
+      directory === LUA.directory ? `pkg:generic/${name}@${version}` : npmUrl(name, version);
+    return component("library", name, version, url, license);
+  });
   const refs = (some: readonly { readonly purl: string }[]): string[] =>
     some.map((one) => one.purl);
   const bom = {

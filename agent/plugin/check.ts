@@ -1,0 +1,54 @@
+// Validates a plug-in before it is stored, by starting it in the sandbox.
+import { type LogFields, SILENT_LOG } from "../base/log.ts";
+import type { LuaCode, WasmCode } from "../policy/plugins.ts";
+import type { PluginDeps } from "./deps.ts";
+import { PLUGIN_LIMITS } from "./limits.ts";
+import type { PluginHost } from "./plugin.ts";
+import { Budget } from "./sandbox/budget.ts";
+import type { PreparedModule } from "./sandbox/module.ts";
+import { Supervisor } from "./supervisor.ts";
+
+export interface PluginProblem {
+  readonly message: string;
+  /** In a Lua script, from 1. */
+  readonly line?: number;
+}
+
+/** No workload exists yet. Calls are accepted but never sent, and the node's attributes are placeholders. */
+const NO_WORKLOAD: PluginHost = {
+  httpCall: () => () => {},
+  property: (name) => (name.startsWith("node.") ? "unknown" : undefined),
+};
+
+/** Returns undefined if the plug-in starts. Blocks for at most PLUGIN_LIMITS.startCpuMs of CPU time. */
+export function checkPlugin(
+  code: LuaCode | WasmCode,
+  module: PreparedModule,
+  deps: PluginDeps,
+): PluginProblem | undefined {
+  let lastWarning = "";
+  const warn = (_: string, fields?: LogFields): void => {
+    if (fields?.["text"] !== undefined) lastWarning = `; it logged: ${fields["text"]}`;
+  };
+  const plugin = new Supervisor(
+    { name: "check", code },
+    {
+      ...deps,
+      log: { ...SILENT_LOG, warn },
+      metrics: undefined,
+      limits: PLUGIN_LIMITS,
+      host: NO_WORKLOAD,
+      namespace: new Budget(PLUGIN_LIMITS.namespace, deps.clock),
+      moduleOf: () => module,
+      released() {},
+    },
+  );
+  const failure = plugin.start();
+  plugin.release();
+  if (failure === undefined) return undefined;
+  const message = `${failure.message}${lastWarning}`.replace(/\p{C}+/gu, " ");
+  const place = code.is === "lua" ? /^script:(\d+): /.exec(message) : null;
+  return place === null
+    ? { message }
+    : { message: message.slice(place[0].length), line: Number(place[1]) };
+}

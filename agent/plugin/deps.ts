@@ -1,0 +1,28 @@
+// The services that plug-ins need from their thread.
+import type { Clock, Random, Timers } from "../base/clock.ts";
+import type { Log } from "../base/log.ts";
+
+export interface PluginDeps {
+  /** Must advance during a call, so it cannot be an event loop's cached time. */
+  readonly clock: Clock;
+  /** CPU time of the calling thread. Only long callbacks read it. */
+  threadCpuMs(): number;
+  readonly timers: Timers;
+  /** Modules derive keys from it, so it must come from the operating system. */
+  readonly random: Random;
+  readonly log: Log;
+  readonly metrics?: PluginMetrics | undefined;
+}
+
+type Labels = Readonly<Record<string, string>>;
+
+/** Each method registers a series, or returns the existing one. */
+export interface PluginMetrics {
+  counter(name: string, labels: Labels): { add(amount: number): void };
+  gauge(name: string, labels: Labels): { add(amount: number): void };
+  histogram(
+    name: string,
+    labels: Labels,
+    buckets: readonly number[],
+  ): { observe(value: number): void };
+}

@@ -1,0 +1,170 @@
+// Hosts the Lua interpreter of interpreter/main.c, with one script.
+import { bytesOf, readText } from "../../base/bytes.ts";
+import type { LuaCode } from "../../policy/plugins.ts";
+import type { StreamHost } from "../plugin.ts";
+import type { PreparedModule } from "../sandbox/module.ts";
+import type { GuestFunction, HostFunctions } from "../sandbox/sandbox.ts";
+import { OUT_OF_MEMORY, Trap } from "../sandbox/trap.ts";
+import { Vm, type VmDeps } from "../vm.ts";
+import { wasiCalls } from "../wasi.ts";
+import { type Handler, type Interpreter, LuaStream } from "./lua-stream.ts";
+import {
+  GLOBAL_OPERATIONS,
+  type Outcome,
+  STREAM_OPERATIONS,
+  UNSUPPORTED,
+  YIELD,
+} from "./operations.ts";
+
+/** As in main.c. */
+const RESULT = { noValue: -1, yield: -2, error: -3 } as const;
+const SCRATCH_BYTES = 4_096;
+
+/** Lua's longjmp. It is the only exception that the import `try` catches, so pcall() catches no trap. */
+const LONG_JUMP = Symbol("longjmp");
+const LONG_JUMP_FUEL = 10_000;
+const OPERATION_FUEL = 300;
+const MESSAGE_BYTES_MAX = 1_024;
+
+const GLOBAL = Object.values(GLOBAL_OPERATIONS);
+const STREAM = Object.values(STREAM_OPERATIONS);
+/** An operation's number is its position here. */
+const NAMES = ["resolve", ...Object.keys(GLOBAL_OPERATIONS), ...Object.keys(STREAM_OPERATIONS)];
+
+type Exports = Record<
+  "_initialize" | "allocate" | "scratch" | "load" | "invoke" | "run" | "release",
+  GuestFunction
+>;
+
+export class LuaVm extends Vm<LuaStream> implements Interpreter {
+  hasRequestHandler = false;
+  hasResponseHandler = false;
+  /** The first arguments of httpCall(), because an operation has only two. */
+  callTarget = { cluster: "", timeoutMs: 0 };
+  readonly #source: string;
+  #exports: Exports | undefined;
+  #scratchAt = 0;
+  #running: Handler | undefined;
+  #longResult: string | Uint8Array = "";
+  #error: string | undefined;
+
+  constructor(code: LuaCode, deps: VmDeps) {
+    super(deps);
+    this.#source = code.source;
+  }
+
+  initialize(module: PreparedModule): void {
+    const imports = { lua: this.#imports(), wasi_snapshot_preview1: wasiCalls(this, {}) };
+    const exports = this.sandbox.instantiate(module, imports) as Exports;
+    this.#exports = exports;
+    exports._initialize();
+    this.#scratchAt = exports.scratch();
+    const source = bytesOf(this.#source);
+    const at = exports.allocate(source.length + 1);
+    if (at === 0) throw new Trap("memory_limit", OUT_OF_MEMORY);
+    this.sandbox.memory.write(at, source);
+    const handlers = exports.load(at, source.length);
+    if (handlers === 0)
+      throw new Trap(
+        "unavailable",
+        this.#error ??
+          "the script must define envoy_on_request or envoy_on_response as a global function",
+      );
+    this.hasRequestHandler = (handlers & 1) !== 0;
+    this.hasResponseHandler = (handlers & 2) !== 0;
+  }
+
+  run(handler: Handler): void {
+    this.#running = handler;
+    this.#error = undefined;
+    this.sandbox.run(this.#resume);
+    this.#running = undefined;
+    if (this.sandbox.isDisposed) return;
+    if (handler.thread !== 0 && handler.state !== "running") return;
+    const error = handler.thread === 0 ? this.#error : "script performed an unexpected yield";
+    this.abort(handler);
+    if (handler.state !== "responded") handler.state = "done";
+    if (error !== undefined) this.#scriptFailed(handler, error);
+  }
+
+  abort(handler: Handler): void {
+    const { thread } = handler;
+    handler.thread = 0;
+    handler.cancelCall?.();
+    if (thread !== 0) this.sandbox.run(() => this.#exports?.release(thread));
+  }
+
+  protected createStream(id: number, host: StreamHost): LuaStream {
+    return new LuaStream(id, host, this);
+  }
+
+  protected detach(): void {
+    this.#exports = undefined;
+  }
+
+  readonly #resume = (): void => {
+    const handler = this.#running as Handler;
+    handler.state = "running";
+    handler.thread = (this.#exports as Exports).run(
+      handler.thread,
+      handler.direction === "request" ? 0 : 1,
+    );
+  };
+
+  /** The request continues, as in Envoy, unless Envoy would have run the rest of the script. */
+  #scriptFailed(handler: Handler, message: string): void {
+    this.deps.telemetry.failed("script_error", message);
+    if (!message.includes(UNSUPPORTED)) return;
+    handler.state = "responded";
+    handler.stream.host.fail({ is: "failure", reason: "trap", message });
+  }
+
+  #imports(): HostFunctions {
+    const { memory, meter } = this.sandbox;
+    return {
+      try: (f, state, data) => {
+        try {
+          this.#exports?.invoke(f, state, data);
+        } catch (thrown) {
+          if (thrown !== LONG_JUMP) throw thrown;
+        }
+      },
+      throw() {
+        meter.spend(LONG_JUMP_FUEL);
+        throw LONG_JUMP;
+      },
+      out_of_memory() {
+        throw new Trap("memory_limit", OUT_OF_MEMORY);
+      },
+      script_error: (at, length) => {
+        const bytes = memory.view(at, Math.min(length, MESSAGE_BYTES_MAX));
+        this.#error = readText(bytes, 0, bytes.length);
+      },
+      call: (operation, target, a, aLength, b, bLength) => {
+        meter.spend(OPERATION_FUEL);
+        if (operation === 0) return NAMES.indexOf(memory.string(a, aLength));
+        if (operation <= GLOBAL.length)
+          return this.#result(GLOBAL[operation - 1]?.(this, target, a, aLength));
+        const handler = this.#running;
+        if (handler?.state !== "running")
+          return this.#result({ error: "object used outside of proper scope" });
+        const call = { vm: this, memory, handler, target, a, aLength, b, bLength };
+        return this.#result(STREAM[operation - 1 - GLOBAL.length]?.(call));
+      },
+      take: (at) => {
+        memory.write(at, this.#longResult);
+        this.#longResult = "";
+      },
+    };
+  }
+
+  #result(outcome: Outcome): number {
+    if (outcome === undefined) return RESULT.noValue;
+    if (outcome === YIELD) return RESULT.yield;
+    if (typeof outcome !== "string" && "error" in outcome)
+      return RESULT.error - this.#result(outcome.error);
+    if (outcome.length > SCRATCH_BYTES) this.#longResult = outcome;
+    else this.sandbox.memory.write(this.#scratchAt, outcome);
+    return outcome.length;
+  }
+}

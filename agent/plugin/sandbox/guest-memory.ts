@@ -1,0 +1,104 @@
+// The host's access to a module's linear memory. Each access checks its bounds and spends fuel.
+// Pointers and lengths arrive as signed 32-bit numbers, or as any value if an import has a wrong type.
+import type { CpuMeter } from "./cpu-meter.ts";
+import { Trap } from "./trap.ts";
+
+const ACCESS_FUEL = 50;
+/** Bounds the time of one host call, which cannot be interrupted. */
+const ACCESS_BYTES_MAX = 16 * 1024 * 1024;
+const STRING_BYTES_MAX = 1024 * 1024;
+const CACHED_BYTES_MAX = 64;
+const CACHE_SLOTS = 61;
+
+export const NO_BYTES: Uint8Array = new Uint8Array(0);
+
+export class GuestMemory {
+  readonly #meter: CpuMeter;
+  /** Recent short strings, by address. Most are header names, which repeat in every request. */
+  readonly #strings: string[] = new Array(CACHE_SLOTS).fill("");
+  #bytes = NO_BYTES;
+  #numbers = new DataView(NO_BYTES.buffer);
+
+  constructor(meter: CpuMeter) {
+    this.#meter = meter;
+  }
+
+  /** Call it whenever the memory has grown. */
+  attach(buffer: ArrayBufferLike): void {
+    this.#bytes = new Uint8Array(buffer);
+    this.#numbers = new DataView(buffer);
+  }
+
+  /** Valid until the module runs again. */
+  view(at: number, length: number): Uint8Array {
+    this.#check(at, length, ACCESS_BYTES_MAX);
+    return this.#bytes.subarray(at, at + length);
+  }
+
+  /** Reads a binary string. */
+  string(at: number, length: number): string {
+    this.#check(at, length, STRING_BYTES_MAX);
+    const bytes = this.#bytes;
+    if (length > CACHED_BYTES_MAX) return toBinaryString(bytes.subarray(at, at + length));
+    const slot = (at + length) % CACHE_SLOTS;
+    const cached = this.#strings[slot] as string;
+    if (cached.length === length) {
+      let same = 0;
+      while (same < length && cached.charCodeAt(same) === bytes[at + same]) same++;
+      if (same === length) return cached;
+    }
+    const text = toBinaryString(bytes.subarray(at, at + length));
+    this.#strings[slot] = text;
+    return text;
+  }
+
+  write(at: number, data: string | Uint8Array): void {
+    this.#check(at, data.length, ACCESS_BYTES_MAX);
+    if (typeof data === "string") writeBinaryString(data, this.#bytes, at);
+    else this.#bytes.set(data, at);
+  }
+
+  u32(at: number): number {
+    this.#check(at, 4, 4);
+    return this.#numbers.getUint32(at, true);
+  }
+
+  setU32(at: number, value: number): void {
+    this.#check(at, 4, 4);
+    this.#numbers.setUint32(at, value, true);
+  }
+
+  setU64(at: number, value: bigint): void {
+    this.#check(at, 8, 8);
+    this.#numbers.setBigUint64(at, value, true);
+  }
+
+  #check(at: number, length: number, lengthMax: number): void {
+    if (at >>> 0 !== at || length >>> 0 !== length || at + length > this.#bytes.length)
+      throw new Trap("trap", "a host call received a pointer outside the module's memory");
+    if (length > lengthMax)
+      throw new Trap("memory_limit", `an argument of a host call exceeds ${lengthMax} bytes`);
+    this.#meter.spend(ACCESS_FUEL + length);
+  }
+}
+
+const ARGUMENTS_MAX = 4_096;
+
+/** One character for each byte. Unlike readLatin1(), its cost does not depend on the bytes. */
+export function toBinaryString(bytes: Uint8Array): string {
+  if (bytes.length <= ARGUMENTS_MAX) return Reflect.apply(String.fromCharCode, undefined, bytes);
+  let text = "";
+  for (let at = 0; at < bytes.length; at += ARGUMENTS_MAX)
+    text += toBinaryString(bytes.subarray(at, at + ARGUMENTS_MAX));
+  return text;
+}
+
+export function fromBinaryString(text: string): Uint8Array {
+  const bytes = new Uint8Array(text.length);
+  writeBinaryString(text, bytes, 0);
+  return bytes;
+}
+
+function writeBinaryString(text: string, bytes: Uint8Array, at: number): void {
+  for (let i = 0; i < text.length; i++) bytes[at + i] = text.charCodeAt(i);
+}

@@ -1,0 +1,38 @@
+// Turns a module's bytes into code that the sandbox can run, without stalling the calling thread.
+import type { Timers } from "../../base/clock.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import { MIB } from "../limits.ts";
+import { UnsupportedModule } from "./binary.ts";
+import { instrument } from "./instrument.ts";
+
+export const MODULE_BYTES_MAX = 32 * MIB;
+
+/** Can be posted to another thread. */
+export interface PreparedModule {
+  readonly module: WebAssembly.Module;
+  /** The memory of a new instance. */
+  readonly initialBytes: number;
+}
+
+/** Validates, instruments and compiles a module. `bytes` must not change meanwhile. */
+export async function prepareModule(
+  bytes: Uint8Array,
+  timers: Timers,
+): Promise<Result<PreparedModule, string>> {
+  if (bytes.length > MODULE_BYTES_MAX)
+    return err(`the module exceeds ${MODULE_BYTES_MAX / MIB} MiB; build it in release mode`);
+  try {
+    // Unlike validate(), compile() runs on the engine's own threads.
+    await WebAssembly.compile(bytes as Uint8Array<ArrayBuffer>);
+    const steps = instrument(bytes);
+    let step = steps.next();
+    for (; !step.done; step = steps.next())
+      await new Promise<void>((resolve) => timers.after(0, resolve));
+    const module = await WebAssembly.compile(step.value.bytes);
+    return ok({ module, initialBytes: step.value.initialBytes });
+  } catch (error) {
+    if (error instanceof UnsupportedModule) return err(error.message);
+    if (!(error instanceof WebAssembly.CompileError || error instanceof RangeError)) throw error;
+    return err(`the module is not valid WebAssembly: ${error.message.slice(0, 300)}`);
+  }
+}

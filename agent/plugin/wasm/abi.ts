@@ -1,0 +1,72 @@
+// Constants of the proxy-wasm ABI 0.2.1, and the state of a VM that its host calls use.
+import type { WasmCode } from "../../policy/plugins.ts";
+import type { Direction, HttpMessage } from "../plugin.ts";
+import type { GuestFunction } from "../sandbox/sandbox.ts";
+import type { Vm, VmStream } from "../vm.ts";
+
+export const STATUS = {
+  ok: 0,
+  notFound: 1,
+  badArgument: 2,
+  empty: 7,
+  casMismatch: 8,
+  internalFailure: 10,
+  unimplemented: 12,
+} as const;
+export const MAP = {
+  requestHeaders: 0,
+  requestTrailers: 1,
+  responseHeaders: 2,
+  responseTrailers: 3,
+  callHeaders: 6,
+  callTrailers: 7,
+} as const;
+export const BUFFER = { callBody: 4, vmConfiguration: 6, pluginConfiguration: 7 } as const;
+
+/** Stream types and buffer types both begin with the request and the response. */
+export const directionOf = (type: number): Direction | undefined =>
+  type === 0 ? "request" : type === 1 ? "response" : undefined;
+
+type Exports = Record<string, GuestFunction | undefined>;
+
+/** Copies the callbacks into an object whose shape is the same for every module. */
+export const callbacksOf = (exports: Exports) => ({
+  allocate: exports["proxy_on_memory_allocate"] ?? exports["malloc"],
+  create: exports["proxy_on_context_create"],
+  done: exports["proxy_on_done"],
+  log: exports["proxy_on_log"],
+  delete: exports["proxy_on_delete"],
+  tick: exports["proxy_on_tick"],
+  queueReady: exports["proxy_on_queue_ready"],
+  callResponse: exports["proxy_on_http_call_response"],
+  request: messageCallbacksOf(exports, "request"),
+  response: messageCallbacksOf(exports, "response"),
+});
+
+const messageCallbacksOf = (exports: Exports, direction: Direction) => ({
+  headers: exports[`proxy_on_${direction}_headers`],
+  body: exports[`proxy_on_${direction}_body`],
+  trailers: exports[`proxy_on_${direction}_trailers`],
+});
+
+export interface HttpContext extends VmStream {
+  /** Continues a paused direction, or the one whose callback is running. */
+  continue(direction: Direction): void;
+  /** Whether body bytes of this direction are being delivered, or are held. */
+  hasBody(direction: Direction): boolean;
+}
+
+export interface AbiState extends Vm<HttpContext> {
+  readonly code: WasmCode;
+  readonly callbacks: ReturnType<typeof callbacksOf>;
+  /** The effective context. Undefined for the root context. */
+  context: HttpContext | undefined;
+  /** Defined during proxy_on_http_call_response, unless the call failed. */
+  callResponse: HttpMessage | undefined;
+  /** Copies data into memory that the module allocates, and stores its address and length. */
+  output(data: string | Uint8Array, pointerOut: number, lengthOut: number): number;
+  runInRoot(task: () => void): void;
+  setTickPeriod(periodMs: number): void;
+  /** Schedules one call of proxy_on_queue_ready. */
+  notifyQueue(id: number): void;
+}
