@@ -21,7 +21,7 @@ export interface Plugin {
 export interface PluginFailure {
   readonly is: "failure";
   /** A metric label. `suspended`: it failed or exceeded its budget recently, and was not run. */
-  readonly reason: "unavailable" | "trap" | "cpu_limit" | "memory_limit" | "suspended";
+  readonly reason: "unavailable" | "trap" | "cpu_limit" | "memory_limit" | "suspended" | "timeout";
   readonly message: string;
 }
 

@@ -34,6 +34,13 @@ export class RequestIds {
     return at + field.length;
   }
 
+  /** Like write(), into new memory. */
+  newField(): Uint8Array {
+    const field = new Uint8Array(this.#field.length);
+    this.write(field, 0);
+    return field;
+  }
+
   /** Four digits at each of two offsets of the id. The lowest bits make the digit at `first`. */
   #writeDigits(first: number, second: number, bits: number): void {
     this.#view.setInt32(first, fourDigitsOf(bits), true);

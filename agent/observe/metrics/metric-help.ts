@@ -40,6 +40,8 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_mirror_dropped_total: "Dropped copies of mirrored requests.",
   ironmesh_otlp_dropped_total: "Spans, data points and log records that the OTLP export lost.",
   ironmesh_otlp_sent_total: "Spans, data points and log records that a collector accepted.",
+  ironmesh_plugin_replies_total: "Requests that a plug-in answered, or made fail.",
+  ironmesh_plugin_skipped_total: "Requests that skipped a failed plug-in, because it fails open.",
   ironmesh_ext_authz_checks_total: "Checks by external authorization services.",
   ironmesh_rate_limit_shared_total: "Callers that had to share a rate limit bucket.",
   ironmesh_rate_limited_total: "Requests that a RateLimit refused.",

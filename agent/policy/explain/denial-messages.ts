@@ -19,6 +19,9 @@ export function denialMessage(code: string): DenialMessage {
           ? "ask the provider's operator: it received the client, the method, the path and the headers"
           : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig",
     };
+  const ofPlugin = PLUGIN_MESSAGES.get(kind);
+  if (name !== undefined && ofPlugin !== undefined)
+    return { ...ofPlugin, reason: `the plug-in ${name} ${ofPlugin.reason}` };
   const found = DENIAL_MESSAGES.get(code);
   if (found !== undefined) return found;
   return code.startsWith("Jwt")
@@ -306,3 +309,32 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
 ]);
+
+const STREAM_THE_BODY =
+  "a plug-in can buffer 1 MiB: let it read the body in chunks, or skip large bodies";
+
+/** By the reply's details. Each reason follows the plug-in's name. */
+const PLUGIN_MESSAGES = new Map<string, DenialMessage>(
+  Object.entries({
+    plugin_response: {
+      reason: "answered the request itself",
+      hint: "run `meshctl plugin test` with such a request, to see the plug-in's reply and logs",
+    },
+    plugin_failed: {
+      reason: "failed or could not run, and it does not fail open",
+      hint: "the agent's log says why; correct the plug-in, or delete its resource",
+    },
+    plugin_invalid_message: {
+      reason: "produced an invalid request or response",
+      hint: "a plug-in that changes a body's length must remove content-length first; a 101 cannot be paused",
+    },
+    plugin_request_too_large: {
+      reason: "needs the whole request body, which is too large",
+      hint: STREAM_THE_BODY,
+    },
+    plugin_response_too_large: {
+      reason: "needs the whole response body, which is too large",
+      hint: STREAM_THE_BODY,
+    },
+  }),
+);

@@ -12,6 +12,8 @@ export interface Reply {
   readonly head: ResponseHead;
   /** The content received, which may be incomplete. */
   readonly content: Uint8Array;
+  /** In BodyReader's format. */
+  readonly trailers: Uint8Array;
   readonly isWhole: boolean;
   /** From the gRPC trailers. */
   readonly grpcStatus: string | undefined;
@@ -36,7 +38,8 @@ export function readReply(
   body.watcher = { onContent: (from, start, end) => void runs.push(from.subarray(start, end)) };
   const isWhole = body.scan(bytes, at, bytes.length) >= NEED_MORE && body.end();
   const grpcStatus = statusInTrailers(body.trailers, body.trailerBytes) ?? statusInHead(head);
-  return ok({ head, content: concat(runs), isWhole, grpcStatus });
+  const trailers = body.trailers.subarray(0, body.trailerBytes);
+  return ok({ head, content: concat(runs), trailers, isWhole, grpcStatus });
 }
 
 const PREFIX_BYTES = 5;

@@ -1,6 +1,7 @@
-// Adds fields to a parsed request head, or replaces its query, so that all later readers see the
+// Adds fields to a parsed request head, or replaces its line, so that all later readers see the
 // change. The head moves into its record's own buffer. The received bytes stay as they are, because
 // a body follows them, and a paused request is parsed from them again.
+import { concat } from "../../base/bytes.ts";
 import { copyBytes } from "../../base/copy-bytes.ts";
 import { nameBitOf, type RequestHead } from "./head.ts";
 
@@ -50,6 +51,49 @@ export function replaceQuery(head: RequestHead, query: Uint8Array): boolean {
   move(head, 0, query);
   return head.hasRoomFor(0);
 }
+
+const LINE_OFFSETS = [
+  "methodStart",
+  "methodEnd",
+  "targetStart",
+  "targetEnd",
+  "pathStart",
+  "pathEnd",
+  "queryStart",
+  "queryEnd",
+] as const;
+
+/**
+ * Gives the head the request line and the Host of `line`, which has no other field. Returns false as
+ * appendFields() does.
+ */
+export function replaceRequestLine(head: RequestHead, line: RequestHead): boolean {
+  const { fields } = head;
+  const [from, lineEnd] = [fieldsStart(head), fieldsStart(line)];
+  const text = line.bytes.subarray(line.start, lineEnd);
+  const by = text.length - from;
+  const isSameHost = head.authority === line.authority;
+  head.bytes = concat([text, head.bytes.subarray(from, head.headEnd)]);
+  head.start = 0;
+  head.headEnd += by;
+  for (let i = 0; i < head.fieldCount * 4; i++) fields[i] = (fields[i] as number) + by;
+  for (const name of LINE_OFFSETS) head[name] = line[name] - line.start;
+  head.targetForm = line.targetForm;
+  head.pathMarks = line.pathMarks;
+  head.isHead = line.isHead;
+  head.forgetTarget();
+  if (!isSameHost) {
+    head.drop("host");
+    if (!appendFields(head, line.bytes.subarray(lineEnd, line.headEnd - END_BYTES))) return false;
+    head.hostField = head.fieldCount - 1;
+  }
+  head.hostStart = fields[head.hostField * 4 + 2] ?? 0;
+  head.hostEnd = fields[head.hostField * 4 + 3] ?? 0;
+  return head.hasRoomFor(0);
+}
+
+const fieldsStart = ({ fieldCount, fields, headEnd }: RequestHead): number =>
+  fieldCount > 0 ? (fields[0] as number) : headEnd - END_BYTES;
 
 /** Copies the head into the record's buffer, with `room` free bytes after it. */
 function move(head: RequestHead, room: number, query?: Uint8Array): void {

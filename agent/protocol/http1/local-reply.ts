@@ -47,6 +47,8 @@ const REASONS: { readonly [status: number]: string } = {
   505: "HTTP Version Not Supported",
 };
 
+export const reasonOf = (status: number): string => REASONS[status] ?? "";
+
 /**
  * Encodes a complete response; cache the result for common ones. Control bytes in values become
  * spaces, so that text from a policy cannot split the response.
@@ -55,7 +57,7 @@ export function encodeReply(reply: ReplySpec): Uint8Array {
   const { body: content = "" } = reply;
   const body = typeof content === "string" ? bytesOf(content) : content;
   const isBodiless = reply.status < 200 || reply.status === 204 || reply.status === 304;
-  let head = `HTTP/1.1 ${reply.status} ${REASONS[reply.status] ?? ""}\r\n`;
+  let head = `HTTP/1.1 ${reply.status} ${reasonOf(reply.status)}\r\n`;
   for (const [name, value] of reply.fields ?? []) head += `${name}: ${asValue(value)}\r\n`;
   if (!isBodiless) {
     const isTyped = reply.fields?.some(([name]) => name === "content-type") === true;

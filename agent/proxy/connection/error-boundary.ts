@@ -58,7 +58,7 @@ export abstract class ErrorBoundary<Context extends ThreadContext = ThreadContex
   }
 
   /** Runs code inside the boundary, for callbacks that are not stream events. */
-  protected runProtected(run: () => void): void {
+  runProtected(run: () => void): void {
     try {
       run();
     } catch (error) {

@@ -5,6 +5,7 @@ import type { HeaderField } from "../../policy/routing.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { TAIL_BYTES_MAX } from "../connection/config.ts";
 import type { Inbound } from "./arrival.ts";
+import type { FilterRequest } from "./http-filter.ts";
 
 export const CLIENT_CERTIFICATE = "x-forwarded-client-cert";
 
@@ -47,6 +48,25 @@ export function gatewayFields(
   if (!isBehindProxies || head.find("x-forwarded-proto") < 0)
     fields.push(["x-forwarded-proto", head.scheme]);
   return fields;
+}
+
+/** Returns the headers that the agent writes after the filter chain, for filters that show them. */
+export function writtenFields({
+  head,
+  inbound,
+  caller,
+  overridden,
+}: FilterRequest): readonly HeaderField[] {
+  const { isGatewayPort, certificate, reached } = inbound;
+  const isForwarded = isGatewayPort || head.find("x-forwarded-for") >= 0;
+  const ofCaller: readonly HeaderField[] =
+    isGatewayPort && certificate !== undefined
+      ? [[CLIENT_CERTIFICATE, certificate]]
+      : callerFields(inbound, caller, isForwarded, clientOf(inbound, caller, head));
+  const written = isGatewayPort
+    ? [...gatewayFields(head, caller, reached.trustedProxies !== undefined), ...ofCaller]
+    : ofCaller;
+  return overridden.length === 0 ? written : written.filter(([name]) => !overridden.includes(name));
 }
 
 /**

@@ -26,13 +26,18 @@ export function connectorToProvider(
   client: ClientView,
   { name, host, port, form }: Provider,
   retry?: ForwardPlan["retry"],
+  timeoutMs?: number,
 ): ((stream: Stream) => void) | string {
   const { tables, snapshot } = client.mesh;
   const at = tables.serviceByHost(host, port);
   const found = at && snapshot.services[at.service]?.ports[at.portIndex];
   if (found === undefined) return "its service is gone";
   const cluster = client.cluster(tables.clusterFor(client.workload, found));
-  const plan = client.planFor({ ...plainPlan(name, cluster), retry }, host, form === "grpc");
+  const plan = client.planFor(
+    { ...plainPlan(name, cluster), retry, timeoutMs },
+    host,
+    form === "grpc",
+  );
   if (!context.claimCapacity(callerOfProgram(context.shares, client)))
     return "connection limit reached";
   return (stream) => void new HttpConnection(stream, unreportedHandler(plan), context);

@@ -4,8 +4,8 @@ import type { InboundPort } from "../../policy/local-workload.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Inbound } from "../context/arrival.ts";
 import type {
-  ChainRequest,
   FilterChain,
+  FilterRequest,
   HttpFilter,
   OutboundRequest,
 } from "../context/http-filter.ts";
@@ -22,15 +22,30 @@ import { rbac } from "./rbac.ts";
 
 export type FilterList = readonly (FilterFactory | LazyFilter)[];
 
+const pluginFilter = (): LazyFilter => new LazyFilter(({ plugins }) => plugins !== undefined);
+/** Attaches the plug-ins to a request. Each of PLUGIN_PHASES then runs some of them. */
+export const plugins = pluginFilter();
+export const PLUGIN_PHASES = {
+  authn: pluginFilter(),
+  authz: pluginFilter(),
+  stats: pluginFilter(),
+  router: pluginFilter(),
+};
+
 /** Requests pass the filters in this order, and responses in reverse order (ADR 111). */
 export const HTTP_FILTERS: FilterList = [
   peerAuthn,
   jwtSanitizer,
+  plugins,
   extAuthz,
+  PLUGIN_PHASES.authn,
   jwt,
+  PLUGIN_PHASES.authz,
   audit,
   rbac,
+  PLUGIN_PHASES.stats,
   rateLimit,
+  PLUGIN_PHASES.router,
   concurrencyLimit,
 ];
 
@@ -77,7 +92,7 @@ export class FilterChains {
     return chain;
   }
 
-  #build<Request extends ChainRequest>(
+  #build<Request extends FilterRequest | OutboundRequest>(
     create: (factory: FilterFactory) => HttpFilter<unknown, Request> | undefined,
   ): FilterChain<Request> {
     const created = this.#factories.map((one) => one && create(one));

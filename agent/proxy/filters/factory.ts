@@ -2,7 +2,7 @@
 import { assert } from "../../base/assert.ts";
 import type { InboundPort, LocalWorkload } from "../../policy/local-workload.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import type { ChainRequest, HttpFilter, OutboundRequest } from "../context/http-filter.ts";
+import type { FilterRequest, HttpFilter, OutboundRequest } from "../context/http-filter.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 
 export type OutboundFilter = HttpFilter<unknown, OutboundRequest>;
@@ -18,7 +18,7 @@ export interface FilterFactory {
    * Replaces the filter for a resumed request if create() returned undefined. It can finish work
    * that began under a policy that was removed during the pause.
    */
-  readonly withoutPolicy?: HttpFilter<unknown, ChainRequest>;
+  readonly withoutPolicy?: HttpFilter<unknown, FilterRequest | OutboundRequest>;
 }
 
 /**

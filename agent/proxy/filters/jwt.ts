@@ -37,13 +37,13 @@ export const jwt: FilterFactory = {
 };
 
 /**
- * Drops the client's copies of claim headers before ext_authz, whose rules and providers would
+ * Drops the client's copies of claim headers before ext_authz and plug-ins, which would
  * otherwise take them for verified.
  */
 export const jwtSanitizer: FilterFactory = {
-  create({ tokenRules, authorization }, _port, proxy) {
+  create({ tokenRules, authorization, plugins }, _port, proxy) {
     const all = jwtAuthenticators(proxy).of(tokenRules);
-    if (all === undefined || authorization.extAuthz === undefined) return undefined;
+    if (all === undefined || (authorization.extAuthz ?? plugins) === undefined) return undefined;
     return {
       onRequest: ({ inbound, head }) =>
         void all.for(inbound.reached, head.authority)?.sanitize(head),
@@ -79,6 +79,13 @@ class JwtFilter implements HttpFilter {
   }
 }
 
+/** The headers that only a verified token may fill. */
+export const claimHeadersOf = (rules: readonly TokenRule[]): string[] =>
+  rules.flatMap(({ payloadHeader = [], claimHeaders = [] }) => [
+    ...[payloadHeader].flat(),
+    ...claimHeaders.map(({ header }) => header),
+  ]);
+
 /** Applies one set of JWT rules. */
 export class JwtAuthenticator {
   readonly #authenticator: Authenticator;
@@ -100,10 +107,7 @@ export class JwtAuthenticator {
     this.#verifier = verifier;
     this.#isForAll = rules.every(({ ports }) => ports === undefined);
     this.#authenticator = new Authenticator(rules, verifier);
-    const own = rules.flatMap(({ payloadHeader = [], claimHeaders = [] }) => [
-      ...[payloadHeader].flat(),
-      ...claimHeaders.map(({ header }) => header),
-    ]);
+    const own = claimHeadersOf(rules);
     for (const name of own) forbidTrailer(name);
     for (const { from } of rules)
       for (const location of from) if (location.is === "param") hideParam(location.name);

@@ -22,7 +22,8 @@ export function mutateHead(head: RequestHead, mutation: RequestMutation): boolea
   return replaceQuery(head, bytesOf(editQuery(query, mutation.query)));
 }
 
-const withoutBlanks = (value: string): string => value.replace(/^[ \t]+|(?<![ \t])[ \t]+$/g, "");
+export const withoutBlanks = (value: string): string =>
+  value.replace(/^[ \t]+|(?<![ \t])[ \t]+$/g, "");
 
 const replacedBy = ({ set = [], remove = [] }: HeaderMutation): string[] => [
   ...remove,

@@ -1,7 +1,10 @@
 // RBAC filter: enforces a workload's DENY and ALLOW AuthorizationPolicies. A denial is a 403.
 import type { SeriesTable } from "../../observe/metrics/series.ts";
+import type { Authorization } from "../../policy/authorization-rules.ts";
 import { authorizeRequest, isOpen } from "../../policy/authz/authorize.ts";
+import type { RequestView } from "../../policy/request-view.ts";
 import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
+import { withDecision } from "../http/request/denial.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 import type { FilterFactory } from "./factory.ts";
@@ -19,19 +22,30 @@ class RbacFilter implements HttpFilter {
   }
 
   onRequest(request: FilterRequest): LocalReply | undefined {
-    const { caller, view } = request;
-    const { workload, reached, serverName } = request.inbound;
-    const verdict = authorizeRequest(workload.authorization, caller, reached, view, serverName);
-    if (verdict.allowed) return undefined;
-    const { policy, reason } = verdict;
-    const labels = { workload: `${workload.namespace}/${workload.name}`, port: `${reached.port}` };
-    this.#metrics.counter("ironmesh_requests_denied_total", labels).add();
-    return request.deny(deniedBy(policy, reason), { cause: "authorization", by: policy });
+    return enforce(request.inbound.workload.authorization, request, request.view, this.#metrics);
   }
 
   onTunnel(request: FilterRequest): LocalReply | undefined {
     return this.onRequest(request);
   }
+}
+
+/** Returns the 403 if the policies deny `view`, and records the denial. */
+export function enforce(
+  authorization: Authorization,
+  request: FilterRequest,
+  view: RequestView,
+  metrics: SeriesTable,
+): LocalReply | undefined {
+  const { caller } = request;
+  const { workload, reached, serverName } = request.inbound;
+  const verdict = authorizeRequest(authorization, caller, reached, view, serverName);
+  if (verdict.allowed) return undefined;
+  const { policy, reason } = verdict;
+  const labels = { workload: `${workload.namespace}/${workload.name}`, port: `${reached.port}` };
+  metrics.counter("ironmesh_requests_denied_total", labels).add();
+  const decision = request.recordDenial({ cause: "authorization", by: policy }, view);
+  return withDecision(deniedBy(policy, reason), decision);
 }
 
 function deniedBy(policy: string, reason: string): LocalReply {

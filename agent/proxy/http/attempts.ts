@@ -70,7 +70,7 @@ interface AttemptedRequest extends UpstreamListener {
   /** Re-arms the timer, because a deadline may have moved earlier. */
   armNext(): void;
   fail(failure: Failure): void;
-  cut(): void;
+  cut(failure: Failure): void;
 }
 
 export class Attempts implements Waiter {
@@ -198,7 +198,7 @@ export class Attempts implements Waiter {
   passEnd(): void {
     const { connection, upgrade } = this.#exchange;
     if (!connection.hasHalfClosed || upgrade !== undefined) return;
-    if (this.#state === "sent" && this.isSent) this.#upstream?.endRequests();
+    if (this.#state === "sent" && this.#exchange.isRequestSent) this.#upstream?.endRequests();
   }
 
   onAvailable(): void {
@@ -316,7 +316,7 @@ export class Attempts implements Waiter {
     if (this.#exchange.state === "responding") {
       this.reportLoss();
       this.drop();
-      this.#exchange.cut();
+      this.#exchange.cut(FAILURES.upstream_reset);
       return;
     }
     if (this.#failOver()) return;
@@ -552,10 +552,14 @@ export class Attempts implements Waiter {
   /** Called when the request is finished. */
   end(): void {
     this.#state = "idle";
-    this.#tryDueMs = NEVER;
-    this.#stepDueMs = NEVER;
+    this.stopTimers();
     this.#sendBuffer.clear();
     this.#retries.release();
+  }
+
+  stopTimers(): void {
+    this.#tryDueMs = NEVER;
+    this.#stepDueMs = NEVER;
   }
 
   pauseResponse(): void {

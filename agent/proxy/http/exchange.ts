@@ -8,6 +8,7 @@ import type { Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { BodyReader } from "../../protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
+import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
 import { isIdempotent } from "../../resilience/retry.ts";
 import { FAILURES, type Failure, withRetriesExhausted } from "../upstream/failure.ts";
 import type { HttpUpstream, Target, UpstreamListener } from "../upstream/http-upstream.ts";
@@ -34,6 +35,7 @@ import {
 } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
 import { type ResponseSink, ResponseWriter } from "./response-writer.ts";
+import type { FilteredExchange, StreamFilter } from "./stream-filter.ts";
 import { isForwardableStatus, isValidUpgrade, type Upgrade } from "./tunnel.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
@@ -68,9 +70,10 @@ export interface Downstream extends Requester, ResponseSink {
    * responses have been delivered.
    */
   breakOff(): void;
+  runProtected(task: () => void): void;
 }
 
-export class Exchange implements Due, UpstreamListener {
+export class Exchange implements Due, UpstreamListener, FilteredExchange {
   readonly #context: RequestContext;
   /**
    * Only ever moved earlier, and left set between requests. When it fires, the handler checks what
@@ -87,6 +90,11 @@ export class Exchange implements Due, UpstreamListener {
   plan: ForwardPlan | undefined;
   /** Set if the request was paused and goes through the filter chain again. */
   paused: PausedRequest | undefined;
+  /** If it is set, the request's body and the whole response pass through it. */
+  filter: StreamFilter | undefined;
+  /** Scans the body that the upstream gets. With a filter, that is not the client's. */
+  #sentBody = this.requestBody;
+  #filteredBody: BodyReader | undefined;
   /** Data for the access log, if that is enabled. */
   entry: RequestEntry | undefined;
   /** Set when the request fails, for the flight recorder. */
@@ -110,6 +118,8 @@ export class Exchange implements Due, UpstreamListener {
   /** The decision id, if the request was denied. */
   decision: string | undefined;
   #holdsRequest = false;
+  #isUpstreamBlocked = false;
+  #isFilterBlocked = false;
   /** The concurrency permit, held while the app works on the request. */
   readonly #permit = new Permit();
   readonly #counted = new CountedRequest();
@@ -137,6 +147,7 @@ export class Exchange implements Due, UpstreamListener {
    * alive.
    */
   leave(): void {
+    if (this.filter !== undefined) this.#closeFilter(this.filter);
     this.#downstream = undefined;
     this.#headDueMs = NEVER;
     this.pace.end();
@@ -165,6 +176,10 @@ export class Exchange implements Due, UpstreamListener {
     return this.attempts.target;
   }
 
+  get clusterName(): string | undefined {
+    return this.plan?.cluster?.view.name;
+  }
+
   // ---- the request
 
   /** Starts the header timeout when part of a head has arrived. */
@@ -186,6 +201,7 @@ export class Exchange implements Due, UpstreamListener {
     this.decision = undefined;
     this.entry = undefined;
     this.isHead = false;
+    this.#sentBody = this.requestBody;
     this.grpc.forget();
     this.attempts.reset();
     this.response.reset();
@@ -217,6 +233,10 @@ export class Exchange implements Due, UpstreamListener {
   reply(reply: LocalReply, head?: RequestHead): void {
     if (reply.status >= 400 || reply.grpcStatus) this.line = head ? lineOfHead(head) : {};
     this.#ignoreRest();
+    if (this.filter !== undefined) {
+      this.interrupt(reply);
+      return;
+    }
     this.flags = reply.flag;
     this.details = reply.details;
     this.decision = reply.decision;
@@ -246,12 +266,14 @@ export class Exchange implements Due, UpstreamListener {
     limit: number,
   ): void {
     const { sender, headView } = this.#context;
-    this.upgrade = head.isUpgrade ? storedView(headView) : undefined;
+    const { filter } = this;
+    if (filter !== undefined && !this.#beginFiltered(filter, head)) return;
+    this.upgrade = head.isUpgrade ? (filter?.authorized ?? storedView(headView)) : undefined;
     this.attempts.readHead(plan, head, this.connection.from);
     const room = headEnd === end && head.bytes === bytes ? limit : 0; // a filter may have moved it
     const { web } = this.grpc;
     const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
-    const until = web?.isText === true ? headEnd : stop; // its body is re-encoded
+    const until = web?.isText === true || filter !== undefined ? headEnd : stop; // its body is re-encoded
     const all = this.grpc.isGrpc ? this.grpc.fieldsWithTimeout(fields, head, plan) : fields;
     const cut = sender.writeRequest(head, all, plan, bytes, headEnd, until, room, this.trace);
     if (cut < 0) {
@@ -259,6 +281,12 @@ export class Exchange implements Due, UpstreamListener {
       return;
     }
     this.entry?.keepMadeId(sender.madeId);
+    this.#start(plan, bytes, cut, stop);
+  }
+
+  /** Sends the sender's output, and the rest of the body in bytes[cut..stop). */
+  #start(plan: ForwardPlan, bytes: Uint8Array, cut: number, stop: number): void {
+    const { sender } = this.#context;
     this.plan = plan;
     if (plan.version !== undefined) this.#counted.sent(plan.version, this.startMs);
     const delayMs = delayOf(plan, this.#context.deps.random);
@@ -268,9 +296,9 @@ export class Exchange implements Due, UpstreamListener {
       this.#totalDueMs = this.startMs + delayMs;
     } else this.#try(plan);
     // The exchange may have finished by now, and may even be back in the pool.
-    if (this.plan !== plan || this.state === "over") return;
+    if (this.plan !== plan || this.state === "over" || this.state === "responding") return;
     this.#send(sender.bytes, sender.start, sender.end);
-    if (cut < stop) this.sendBody(bytes, cut, stop);
+    if (cut < stop || this.filter !== undefined) this.sendBody(bytes, cut, stop);
     if (this.plan !== plan) return;
     this.arm(Math.min(this.dueMs, this.#context.streamIdleDeadline(this.startMs)));
   }
@@ -291,12 +319,21 @@ export class Exchange implements Due, UpstreamListener {
 
   /** Forwards further body bytes, which requestBody has already scanned. */
   sendBody(bytes: Uint8Array, start: number, end: number): void {
+    const { filter } = this;
+    if (filter === undefined) this.#encodeBody(bytes, start, end);
+    else {
+      filter.onRequestBody(bytes, start, end);
+      filter.flush();
+    }
+  }
+
+  #encodeBody(bytes: Uint8Array, start: number, end: number): void {
     const { web } = this.grpc;
     if (web?.isText !== true) {
       this.#send(bytes, start, end);
       return;
     }
-    const content = web.takeRequest(this.requestBody.isDone);
+    const content = web.takeRequest(this.#sentBody.isDone);
     if (content === undefined) this.giveUp(FAILURES.no_base64);
     else this.#send(content, 0, content.length);
   }
@@ -307,6 +344,11 @@ export class Exchange implements Due, UpstreamListener {
     if (copies !== undefined) for (const copy of copies) copy.add(bytes, start, end);
     const isWritten = this.attempts.send(bytes, start, end);
     this.#countMessages();
+    this.#isUpstreamBlocked = !isWritten;
+    this.#pace(isWritten);
+  }
+
+  #pace(isWritten: boolean): void {
     if (this.requestBody.isDone) {
       this.pace.end();
       if (this.plan?.share !== undefined) this.#permit.onRequestComplete(this.#context.recentMs);
@@ -316,6 +358,8 @@ export class Exchange implements Due, UpstreamListener {
   }
 
   resumeRequest(): void {
+    this.#isUpstreamBlocked = false;
+    if (this.#isFilterBlocked) return;
     this.pace.resume(this.#context.nowMs());
     this.arm(this.pace.dueMs);
     this.connection.resumeRequest();
@@ -326,7 +370,7 @@ export class Exchange implements Due, UpstreamListener {
    * be reused, because its server would read the next request as the rest of this body.
    */
   get isRequestSent(): boolean {
-    return this.connection.isRequestDone && this.attempts.isSent;
+    return this.#sentBody.isDone && this.attempts.isSent;
   }
 
   // ---- the response
@@ -375,8 +419,8 @@ export class Exchange implements Due, UpstreamListener {
     const { web } = this.grpc;
     const sent =
       web?.isTranslated === true
-        ? this.response.sendHead(head, web.responsePlan(head, plan), bytes, headEnd, headEnd, 0)
-        : this.response.sendHead(head, plan, bytes, headEnd, stop, limit);
+        ? this.#sendHead(head, web.responsePlan(head, plan), bytes, headEnd, headEnd, 0)
+        : this.#sendHead(head, plan, bytes, headEnd, stop, limit);
     if (sent < 0) {
       this.onInvalidResponse();
       return false;
@@ -390,7 +434,27 @@ export class Exchange implements Due, UpstreamListener {
     this.responseBytes += sent;
     if (web?.isTranslated === true) this.#sendTranslated(web.takeResponse());
     this.#countMessages();
-    return true;
+    const { filter } = this;
+    if (filter === undefined) return true;
+    filter.flush();
+    return this.filter === filter;
+  }
+
+  /** See ResponseWriter.sendHead(). A filter counts the bytes when it sends them. */
+  #sendHead(
+    head: ResponseHead,
+    plan: FieldPlan | undefined,
+    bytes: Uint8Array,
+    headEnd: number,
+    stop: number,
+    limit: number,
+  ): number {
+    const { filter } = this;
+    if (filter === undefined)
+      return this.response.sendHead(head, plan, bytes, headEnd, stop, limit);
+    filter.onResponseHead(head, plan);
+    filter.onResponseBody(bytes, headEnd, stop);
+    return 0;
   }
 
   /** Returns the header edits of the route, followed by those of the filters and the affinity cookie. */
@@ -407,8 +471,15 @@ export class Exchange implements Due, UpstreamListener {
 
   /** Sends bytes of a re-encoded response body. */
   #sendTranslated(bytes: Uint8Array): void {
-    this.responseBytes += bytes.length;
-    if (bytes.length > 0) this.response.sendBody(bytes, 0, bytes.length);
+    if (bytes.length > 0) this.#sendResponseBody(bytes, 0, bytes.length);
+  }
+
+  #sendResponseBody(bytes: Uint8Array, start: number, end: number): void {
+    if (this.filter !== undefined) this.filter.onResponseBody(bytes, start, end);
+    else {
+      this.responseBytes += end - start;
+      this.response.sendBody(bytes, start, end);
+    }
   }
 
   #responseInfo(status: number): ResponseInfo {
@@ -421,12 +492,9 @@ export class Exchange implements Due, UpstreamListener {
   forwardBody(bytes: Uint8Array, start: number, end: number): void {
     this.#countMessages();
     const { web } = this.grpc;
-    if (web?.isTranslated === true) {
-      this.#sendTranslated(web.takeResponse());
-      return;
-    }
-    this.responseBytes += end - start;
-    this.response.sendBody(bytes, start, end);
+    if (web?.isTranslated === true) this.#sendTranslated(web.takeResponse());
+    else this.#sendResponseBody(bytes, start, end);
+    this.filter?.flush();
   }
 
   /** Counts gRPC messages as they pass, because a stream may last for days. */
@@ -438,14 +506,18 @@ export class Exchange implements Due, UpstreamListener {
     const { web } = this.grpc;
     if (web?.isTranslated === true) this.#sendTranslated(web.takeEnd());
     this.attempts.drop(isReusable && this.isRequestSent, true);
-    this.#finish();
-    this.connection.responseDone();
+    const { filter } = this;
+    if (filter === undefined) this.complete();
+    else {
+      filter.onResponseEnd();
+      this.#awaitFilter(filter);
+    }
   }
 
   onInvalidResponse(): void {
     this.attempts.reportLoss();
     this.attempts.drop();
-    if (this.state === "responding") this.cut();
+    if (this.state === "responding") this.cut(FAILURES.upstream_protocol_error);
     else this.fail(FAILURES.upstream_protocol_error);
   }
 
@@ -462,7 +534,13 @@ export class Exchange implements Due, UpstreamListener {
     }
     this.status = 101;
     this.state = "responding";
-    const fields = this.#responseFields(this.#context.responseHead);
+    const head = this.#context.responseHead;
+    const edits = this.#responseFields(head);
+    const fields = this.filter === undefined ? edits : this.filter.onUpgrade(head, edits);
+    if (fields !== undefined && "is" in fields) {
+      this.interrupt(fields);
+      return;
+    }
     this.attempts.handOver();
     const stream = upstream.detach();
     this.#finish();
@@ -482,6 +560,68 @@ export class Exchange implements Due, UpstreamListener {
 
   resumeResponse(): void {
     this.attempts.resumeResponse();
+  }
+
+  // ---- the stream filter
+
+  /** Reads the head again, because the filter may have changed it. Returns false after a reply. */
+  #beginFiltered(filter: StreamFilter, head: RequestHead): boolean {
+    if (!filter.onForward(this, head)) {
+      this.connection.refuse(FAILURES.head_too_long);
+      return false;
+    }
+    this.isHead = head.isHead;
+    this.isIdempotent = isIdempotent(head.method);
+    this.isLogin = requestsLogin(head);
+    this.requestBody.watcher = undefined;
+    this.#filteredBody ??= new BodyReader();
+    this.#sentBody = this.#filteredBody;
+    this.#sentBody.begin(head);
+    this.grpc.begin(head, this.#sentBody, this.grpc.web !== undefined);
+    return true;
+  }
+
+  sendFilteredBody(bytes: Uint8Array, start: number, end: number): void {
+    if (this.#sentBody.scan(bytes, start, end) < NEED_MORE)
+      this.giveUp(FAILURES.plugin_invalid_message);
+    else this.#encodeBody(bytes, start, end);
+  }
+
+  throttleRequest(isWaiting: boolean): void {
+    const wasWaiting = this.#isFilterBlocked;
+    const isFree = !isWaiting && !this.#isUpstreamBlocked;
+    this.#isFilterBlocked = isWaiting;
+    this.#pace(isFree);
+    if (wasWaiting && isFree) this.resumeRequest();
+  }
+
+  interrupt(reply: LocalReply): void {
+    const hasBegun = this.state === "responding" && this.filter?.holdsResponseHead !== true;
+    this.attempts.drop();
+    this.flags = reply.flag;
+    this.details = reply.details;
+    this.decision = reply.decision;
+    if (!hasBegun && reply.status !== 0) this.#completeWith(reply);
+    else {
+      this.flags = FAILURES.plugin_reset.flag;
+      this.#finish();
+      this.connection.breakOff();
+    }
+  }
+
+  /** The filter has the whole response, and completes the exchange now or later. */
+  #awaitFilter(filter: StreamFilter): void {
+    this.state = "responding";
+    this.#totalDueMs = NEVER;
+    this.pace.end();
+    this.attempts.stopTimers();
+    filter.flush();
+  }
+
+  #closeFilter(filter: StreamFilter): void {
+    this.filter = undefined;
+    this.#isFilterBlocked = false;
+    filter.close();
   }
 
   // ---- timeouts
@@ -531,7 +671,7 @@ export class Exchange implements Due, UpstreamListener {
    */
   giveUp(failure: Failure): void {
     this.attempts.drop();
-    if (this.state === "responding") this.cut(failure.flag);
+    if (this.state === "responding") this.cut(failure, failure.flag);
     else this.fail(failure);
   }
 
@@ -547,15 +687,35 @@ export class Exchange implements Due, UpstreamListener {
     this.details = failure.details;
     const edits = finishEdits(this.plan?.responseEdits ?? [], this.#responseInfo(failure.status));
     const reply = localReply(failure, fieldsOf(edits));
-    this.#sendReply(this.plan?.filterReply?.(reply) ?? reply);
+    this.#completeWith(reply);
+  }
+
+  #completeWith(given: LocalReply): void {
+    const reply = this.plan?.filterReply?.(given) ?? given;
+    const { filter } = this;
+    if (filter?.onLocalReply(this, this.grpc.asGrpc(reply)) === true) {
+      this.status = reply.status;
+      this.#awaitFilter(filter);
+    } else {
+      this.#sendReply(reply);
+      this.complete();
+    }
+  }
+
+  complete(): void {
     this.#finish();
     this.connection.responseDone();
   }
 
   /**
    * Resets the connection. Once part of a response is sent, that is the only way to signal failure.
+   * If a filter still holds all of the response, the client gets `failure` instead.
    */
-  cut(flag: string = FAILURES.upstream_cut.flag): void {
+  cut(failure: Failure, flag: string = FAILURES.upstream_cut.flag): void {
+    if (this.filter?.holdsResponseHead === true) {
+      this.fail(failure);
+      return;
+    }
     this.flags = flag;
     this.details = FAILURES.upstream_cut.details;
     this.#finish();
@@ -601,10 +761,11 @@ export class Exchange implements Due, UpstreamListener {
     if (this.#holdsRequest) this.plan?.cluster?.releaseRequest();
     this.#holdsRequest = false;
     if (this.plan?.share !== undefined) this.#permit.leave();
-    if (this.plan?.copies !== undefined && !this.connection.isRequestDone)
+    if (this.plan?.copies !== undefined && !this.#sentBody.isDone)
       for (const copy of this.plan.copies) copy.abort();
     if (this.plan?.version !== undefined) this.#counted.ended(this, this.#context.recentMs);
     this.#countMessages();
+    if (this.filter !== undefined) this.#closeFilter(this.filter);
     this.connection.record(this);
   }
 }

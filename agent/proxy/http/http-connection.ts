@@ -186,7 +186,9 @@ export class HttpConnection
     }
     this.#state = body.isDone ? "responding" : "body";
     const { start, droppedCount } = head; // a filter may move the head
+    this.context.streamFilter = exchange.filter;
     const decision = this.#decisionFor(head, exchange);
+    exchange.filter = this.context.streamFilter;
     exchange.entry?.update(head, bytes, droppedCount);
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
@@ -249,6 +251,8 @@ export class HttpConnection
       () => this.runProtected(() => this.#decide(request)),
     );
     request.add(received, 0, received.length);
+    request.filter = exchange.filter;
+    exchange.filter = undefined;
     this.#requests--;
     this.#buffered = request;
     this.#state = "paused";
@@ -263,7 +267,10 @@ export class HttpConnection
   #decide(request: PausedRequest): void {
     this.#activeMs = this.context.nowMs();
     this.#state = "head";
-    this.#borrow().paused = request;
+    const exchange = this.#borrow();
+    exchange.paused = request;
+    exchange.filter = request.filter;
+    request.filter = undefined;
     this.#continue();
   }
 
@@ -305,6 +312,7 @@ export class HttpConnection
       if (exchange.entry !== undefined) exchange.entry.requestEndMs = this.context.recentMs;
       return scanned;
     }
+    exchange.response.keepsAlive = false;
     // The response is complete and only waits to be flushed, so no error reply follows it.
     if (exchange.response.isComplete) this.#state = "responding";
     else if (exchange.state === "over") this.refuse(parseFailure(scanned));

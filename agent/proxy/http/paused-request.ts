@@ -7,6 +7,7 @@ import type { Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { ByteBuffer } from "../buffers/byte-buffer.ts";
 import type { RequestContext } from "./request-context.ts";
+import type { StreamFilter } from "./stream-filter.ts";
 
 /**
  * Returned by a handler that cannot decide yet. The handler gets the same object back on the next
@@ -45,6 +46,8 @@ export class PausedRequest extends ByteBuffer implements Due {
   readonly startMs: number;
   /** True if reading continues, because the decision needs more of the body. */
   takesBody = false;
+  /** Closed with the pause, unless an exchange has taken it back. */
+  filter: StreamFilter | undefined;
   readonly #context: RequestContext;
   readonly #caller: string;
   readonly #namespace: string | undefined;
@@ -112,6 +115,7 @@ export class PausedRequest extends ByteBuffer implements Due {
     this.#context.pausedRequestQuota.take(this.#caller, -1, this.#namespace);
     this.#deadline.cancel();
     this.decision.cancel();
+    this.filter?.close();
   }
 }
 

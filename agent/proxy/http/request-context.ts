@@ -9,6 +9,7 @@ import { PinnedUpstreams } from "./ntlm-pinning.ts";
 import { HeadSender } from "./request/head-sender.ts";
 import { HeadView } from "./request/head-view.ts";
 import type { RequestTracer, TraceGate } from "./request/request-trace.ts";
+import type { StreamFilter } from "./stream-filter.ts";
 
 const PAUSED_BYTES_MAX = 67_108_864;
 
@@ -16,6 +17,9 @@ export class RequestContext extends ThreadContext {
   readonly sender: HeadSender;
   /** The current request head, as policies see it. */
   readonly headView: HeadView;
+  /** The filter of the current request, while the filter chain runs. An HttpFilter can set it. */
+  streamFilter: StreamFilter | undefined;
+  readonly requestIds: RequestIds;
   readonly pinnedUpstreams = new PinnedUpstreams();
   /** From the current snapshot. */
   pathNormalization: PathNormalization | undefined;
@@ -31,8 +35,8 @@ export class RequestContext extends ThreadContext {
     super(config, deps);
     this.pausedRequestQuota = new DynamicQuota(config.pausedRequestsMax);
     this.headView = new HeadView(this.requestHead);
-    const requestIds = new RequestIds(deps.random);
-    this.sender = new HeadSender({ network: deps.network, requestIds });
+    this.requestIds = new RequestIds(deps.random);
+    this.sender = new HeadSender({ network: deps.network, requestIds: this.requestIds });
   }
 
   get pausedRequests(): number {

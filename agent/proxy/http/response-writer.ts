@@ -4,9 +4,12 @@ import type { Stream } from "../../base/net/net.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import { encodeReply } from "../../protocol/http1/local-reply.ts";
 import { SendBuffer } from "../buffers/send-buffer.ts";
+import type { ThreadContext } from "../connection/thread-context.ts";
 import { Dechunker } from "./request/dechunker.ts";
+import type { HeadSender } from "./request/head-sender.ts";
 import type { FieldPlan, LocalReply } from "./request/traffic-plan.ts";
-import type { RequestContext } from "./request-context.ts";
+
+type WriterContext = Pick<ThreadContext, "buffers"> & { readonly sender: HeadSender };
 
 /** The downstream connection that receives the response. */
 export interface ResponseSink {
@@ -17,7 +20,7 @@ export interface ResponseSink {
 
 export class ResponseWriter {
   readonly #exchange: { readonly connection: ResponseSink };
-  readonly #context: RequestContext;
+  readonly #context: WriterContext;
   readonly #sendBuffer: SendBuffer;
   /** True if the connection stays open for another request. */
   keepsAlive = true;
@@ -30,7 +33,7 @@ export class ResponseWriter {
   #isSimple = false;
   #dechunker: Dechunker | undefined;
 
-  constructor(exchange: { readonly connection: ResponseSink }, context: RequestContext) {
+  constructor(exchange: { readonly connection: ResponseSink }, context: WriterContext) {
     this.#exchange = exchange;
     this.#context = context;
     this.#sendBuffer = new SendBuffer(context.buffers);

@@ -7,16 +7,10 @@ import { needsExtAuthz } from "../../../policy/authz/authorize.ts";
 import { clientAddress } from "../../../policy/authz/client-address.ts";
 import { DEFAULT_RETRY } from "../../../policy/default-route.ts";
 import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
-import type { HeaderField } from "../../../policy/routing.ts";
 import { type Field, fieldsOf } from "../../../protocol/ext-authz/check.ts";
 import { traceFieldsOf } from "../../../protocol/trace-headers.ts";
 import type { ChainRequest, FilterRequest, HttpFilter } from "../../context/http-filter.ts";
-import {
-  CLIENT_CERTIFICATE,
-  callerFields,
-  clientOf,
-  gatewayFields,
-} from "../../context/identity-headers.ts";
+import { writtenFields } from "../../context/identity-headers.ts";
 import { connectorToProvider } from "../../context/provider-calls.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
 import type { Pause } from "../../http/paused-request.ts";
@@ -195,17 +189,9 @@ class ExtAuthzFilter implements HttpFilter {
 }
 
 /** Returns the headers that the app would receive: the head's and the agent's own. */
-function forwardedFields({ head, inbound, caller, overridden }: FilterRequest): readonly Field[] {
-  const { isGatewayPort, certificate, reached } = inbound;
-  const isForwarded = isGatewayPort || head.find("x-forwarded-for") >= 0;
-  const written: readonly HeaderField[] = [
-    ...(isGatewayPort ? gatewayFields(head, caller, reached.trustedProxies !== undefined) : []),
-    ...(isGatewayPort && certificate !== undefined
-      ? [[CLIENT_CERTIFICATE, certificate] as const]
-      : callerFields(inbound, caller, isForwarded, clientOf(inbound, caller, head))),
-  ];
-  const own = written.filter(([name]) => !overridden.includes(name));
-  return [...fieldsOf(head).filter(([name]) => own.every(([one]) => one !== name)), ...own];
+function forwardedFields(request: FilterRequest): readonly Field[] {
+  const own = writtenFields(request);
+  return [...fieldsOf(request.head).filter(([name]) => own.every(([one]) => one !== name)), ...own];
 }
 
 /** Buffers the request body if the provider needs it. Returns undefined once the check can be sent. */

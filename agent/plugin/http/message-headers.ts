@@ -1,0 +1,195 @@
+// The headers or trailers of one message, as plug-ins see them. Every change is validated here, so a
+// plug-in can neither break the message's framing nor forge an identity.
+import { bytesOf } from "../../base/bytes.ts";
+import type { HeaderField } from "../../policy/routing.ts";
+import { mayBeTrailer } from "../../protocol/http1/body.ts";
+import { HEAD_LIMITS } from "../../protocol/http1/head.ts";
+import type { HeaderMap } from "../plugin.ts";
+
+export interface Field {
+  /** In lower case. */
+  readonly name: string;
+  readonly value: string;
+  /** The name as it was received. Undefined if a plug-in has written the field. */
+  readonly spelling: string | undefined;
+}
+
+export type Section = "request" | "response" | "trailers";
+
+export interface HeaderRules {
+  /** Further names that only the agent may write, such as those of JWT claims. See foldName(). */
+  readonly reserved: readonly string[];
+  /** Called for each rejected change. The name can hold any bytes. */
+  onRejected(name: string): void;
+}
+
+/** The agent frames each message itself, and handles the hop. */
+const HOP_BY_HOP = new Set([
+  "connection",
+  "keep-alive",
+  "proxy-connection",
+  "te",
+  "transfer-encoding",
+  "upgrade",
+  "expect",
+]);
+const IDENTITY = /^x-(?:forwarded-client-cert$|forwarded-for$|ironmesh-)/;
+const PLAIN_NAME = /^[a-z0-9-]+$/;
+const NAME = /^[a-z0-9!#$%&'*+.^_`|~-]+$/;
+const VALUE = /^[\t\x20-\x7e\x80-\xff]*$/;
+/** The fields that a message has at most once, with the forms of their values. */
+const SINGLE: Readonly<Record<Section, ReadonlyMap<string, RegExp>>> = {
+  request: new Map([
+    [":authority", /^[\x21-\x7e]+$/],
+    [":path", /^\/[\x21-\x7e\x80-\xff]*$/],
+    [":method", /^[A-Za-z0-9_-]+$/],
+    ["content-length", /^\d{1,15}$/],
+  ]),
+  response: new Map([
+    [":status", /^[2-5]\d\d$/],
+    ["content-length", /^\d{1,15}$/],
+  ]),
+  trailers: new Map(),
+};
+/** Bounds the cost of a lookup. The limits of a forwarded head apply later. */
+const ADDED_FIELDS_MAX = 128;
+const NO_TEXTS: readonly string[] = [];
+
+/** CGI, WSGI and PHP read `x_user` as `x-user`, so a reserved name covers all such spellings. */
+export const foldName = (name: string): string => name.replace(/[^a-z0-9]/g, "-");
+
+export class MessageHeaders implements HeaderMap {
+  /** The fields before any change. */
+  readonly received: readonly Field[];
+  fields: readonly Field[];
+  /** The names that were removed or replaced, also if the message had no such field. */
+  removed = NO_TEXTS;
+  readonly #section: Section;
+  readonly #rules: HeaderRules;
+  /** The size of the fields that plug-ins have written. */
+  #addedBytes = 0;
+
+  constructor(section: Section, fields: readonly Field[], rules: HeaderRules) {
+    this.#section = section;
+    this.received = fields;
+    this.fields = fields;
+    this.#rules = rules;
+  }
+
+  get size(): number {
+    return this.fields.length;
+  }
+
+  values(given: string): readonly string[] {
+    const name = this.#resolve(given);
+    const { fields } = this;
+    let values: string[] | undefined;
+    for (let i = 0; i < fields.length; i++) {
+      const field = fields[i] as Field;
+      if (field.name !== name) continue;
+      if (values === undefined) values = [field.value];
+      else values.push(field.value);
+    }
+    return values ?? NO_TEXTS;
+  }
+
+  entries(): readonly HeaderField[] {
+    return this.fields.map(({ name, value }) => [name, value]);
+  }
+
+  add(given: string, value: string): boolean {
+    const name = this.#resolve(given);
+    if (SINGLE[this.#section].has(name)) return this.set(name, value);
+    if (!this.#isWritable(name) || !this.#accepts(name, value)) return this.#reject(name);
+    this.#append(name, value);
+    return true;
+  }
+
+  set(given: string, value: string): boolean {
+    const name = this.#resolve(given);
+    const isValid = SINGLE[this.#section].get(name)?.test(value) ?? this.#isWritable(name);
+    if (!isValid || !this.#accepts(name, value) || !this.#noteRemoved(name))
+      return this.#reject(name);
+    if (name.startsWith(":")) {
+      const field = { name, value, spelling: undefined };
+      this.fields = this.fields.map((one) => (one.name === name ? field : one));
+    } else {
+      this.#drop(name);
+      this.#append(name, value);
+    }
+    return true;
+  }
+
+  remove(given: string): boolean {
+    const name = this.#resolve(given);
+    if (!this.#isWritable(name) || !this.#noteRemoved(name)) return this.#reject(name);
+    this.#drop(name);
+    return true;
+  }
+
+  /** As in Envoy, `host` is another name of `:authority`. */
+  #resolve(name: string): string {
+    return name === "host" && this.#section === "request" ? ":authority" : name;
+  }
+
+  #isWritable(name: string): boolean {
+    const isPlain = PLAIN_NAME.test(name);
+    if (!isPlain && !NAME.test(name)) return false;
+    const folded = isPlain ? name : foldName(name);
+    if (HOP_BY_HOP.has(folded) || IDENTITY.test(folded)) return false;
+    if (!isPlain && folded === "content-length") return false;
+    if (this.#section === "trailers") return mayBeTrailer(bytesOf(name), 0, name.length);
+    return this.#section === "response" || !this.#rules.reserved.includes(folded);
+  }
+
+  #accepts(name: string, value: string): boolean {
+    if (this.fields.length >= this.received.length + ADDED_FIELDS_MAX) return false;
+    const bytes = this.#addedBytes + name.length + value.length;
+    return bytes <= HEAD_LIMITS.headBytesMax && VALUE.test(value);
+  }
+
+  /** Returns false if there is no room for another name. */
+  #noteRemoved(name: string): boolean {
+    if (this.removed.includes(name)) return true;
+    if (this.removed.length >= this.received.length + ADDED_FIELDS_MAX) return false;
+    if (this.#addedBytes + name.length > 2 * HEAD_LIMITS.headBytesMax) return false;
+    this.#addedBytes += name.length;
+    this.removed = [...this.removed, name];
+    return true;
+  }
+
+  #append(name: string, value: string): void {
+    this.#addedBytes += name.length + value.length;
+    const fields = this.fields.slice();
+    fields.push({ name, value, spelling: undefined });
+    this.fields = fields;
+  }
+
+  #drop(name: string): void {
+    for (const one of this.fields)
+      if (one.name === name && one.spelling === undefined)
+        this.#addedBytes -= name.length + one.value.length;
+    this.fields = this.fields.filter((one) => one.name !== name);
+  }
+
+  #reject(name: string): false {
+    this.#rules.onRejected(name);
+    return false;
+  }
+}
+
+/** The view of a plug-in that has passed the headers on. */
+export const readOnly = (headers: HeaderMap): HeaderMap => ({
+  size: headers.size,
+  values: (name) => headers.values(name),
+  entries: () => headers.entries(),
+  add: () => false,
+  set: () => false,
+  remove: () => false,
+});
+
+export const receivedField = (spelling: string, value: string): Field => ({
+  name: spelling.toLowerCase(),
+  value,
+  spelling,
+});

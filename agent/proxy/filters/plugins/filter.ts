@@ -1,0 +1,100 @@
+// The plug-in filters. The first attaches a PluginExchange to the request, so that scripts also see
+// the replies of later filters. Each of the others runs one phase. A request keeps the plug-ins with
+// which it began, also if a snapshot changes them during a pause.
+import type { PluginRuntime } from "../../../plugin/plugin.ts";
+import type { LocalWorkload } from "../../../policy/local-workload.ts";
+import { matchesListener, type PluginConfig } from "../../../policy/plugins.ts";
+import { isInScope } from "../../../policy/policy-scope.ts";
+import { appendFields } from "../../../protocol/http1/extend.ts";
+import type { HttpFilter } from "../../context/http-filter.ts";
+import type { ProxyContext } from "../../context/proxy-context.ts";
+import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
+import { FAILURES } from "../../upstream/failure.ts";
+import { PLUGIN_PHASES, plugins } from "../chain.ts";
+import type { FilterFactory } from "../factory.ts";
+import { PluginInstances } from "./instances.ts";
+import { runPhase } from "./phases.ts";
+import { PHASES, PluginChain, type PluginRequest } from "./plugin-chain.ts";
+import { PluginExchange } from "./plugin-exchange.ts";
+
+type PluginFilter = HttpFilter<unknown, PluginRequest>;
+
+/** Call it once for each thread, before the first snapshot that has plug-ins. */
+export function installPlugins(proxy: ProxyContext, runtime: PluginRuntime): void {
+  const instances = new PluginInstances(proxy, runtime);
+  plugins.install(proxy, {
+    ...factoryOf((workload) => new AttachFilter(workload, instances, proxy)),
+    onSnapshot: (snapshot) => instances.update(snapshot),
+  });
+  for (const [index, phase] of PHASES.entries()) {
+    const filter: PluginFilter = {
+      onRequest(request) {
+        const exchange = proxy.context.streamFilter;
+        return exchange instanceof PluginExchange ? runPhase(exchange, request, index) : undefined;
+      },
+    };
+    PLUGIN_PHASES[phase].install(proxy, { ...factoryOf(() => filter), withoutPolicy: filter });
+  }
+}
+
+function factoryOf(filterFor: (workload: LocalWorkload) => PluginFilter): FilterFactory {
+  const create = (workload: LocalWorkload, isOutbound: boolean): PluginFilter | undefined => {
+    const matches = workload.plugins?.flatMap(({ match }) => match) ?? [];
+    const isUsed = matches.some(({ listener }) => (listener === "outbound") === isOutbound);
+    return isUsed ? filterFor(workload) : undefined;
+  };
+  return { create: (one) => create(one, false), createOutbound: (one) => create(one, true) };
+}
+
+class AttachFilter implements PluginFilter {
+  readonly #workload: LocalWorkload;
+  readonly #instances: PluginInstances;
+  readonly #proxy: ProxyContext;
+  readonly #configs: readonly PluginConfig[];
+  /** The key has one digit for each of the workload's plug-ins: 1 if it applies. */
+  readonly #chains = new Map<string, PluginChain>();
+
+  constructor(workload: LocalWorkload, instances: PluginInstances, proxy: ProxyContext) {
+    this.#workload = workload;
+    this.#instances = instances;
+    this.#proxy = proxy;
+    this.#configs = workload.plugins ?? [];
+  }
+
+  onRequest(request: PluginRequest): LocalReply | undefined {
+    const { context } = this.#proxy;
+    if (context.streamFilter === undefined) {
+      const chain = this.#chainFor(request);
+      if (chain.plugins.length > 0) context.streamFilter = new PluginExchange(chain, request);
+    }
+    const exchange = context.streamFilter;
+    const { head } = request;
+    if (!(exchange instanceof PluginExchange) || head.find("x-request-id") >= 0) return undefined;
+    // As in Envoy, plug-ins see the id that the app gets.
+    exchange.madeId ??= context.requestIds.newField();
+    return appendFields(head, exchange.madeId) ? undefined : localReply(FAILURES.head_too_long);
+  }
+
+  #chainFor(request: PluginRequest): PluginChain {
+    let key = "";
+    for (const config of this.#configs) key += appliesTo(config, request) ? "1" : "0";
+    const known = this.#chains.get(key);
+    if (known !== undefined) return known;
+    const workload = this.#workload;
+    const configs = this.#configs.filter((_, index) => key[index] === "1");
+    const loaded = configs.map((config) => ({
+      config,
+      plugin: this.#instances.of(workload, config),
+    }));
+    const chain = new PluginChain(loaded, workload, this.#proxy);
+    this.#chains.set(key, chain);
+    return chain;
+  }
+}
+
+function appliesTo(config: PluginConfig, request: PluginRequest): boolean {
+  if (!("inbound" in request)) return matchesListener(config, "outbound", request.original.port);
+  const { isGatewayPort, reached } = request.inbound;
+  if (!matchesListener(config, isGatewayPort ? "gateway" : "inbound", reached.port)) return false;
+  return config.scope === undefined || isInScope(config.scope, reached, request.head.authority);
+}

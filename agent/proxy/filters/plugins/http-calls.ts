@@ -1,0 +1,171 @@
+// The HTTP calls of one plug-in. They reach only mesh services that the workload can see, under the
+// workload's identity. As in Envoy, they go straight to the cluster, and pass no route or plug-in.
+import { concat } from "../../../base/bytes.ts";
+import { EDIT_HEADROOM, type Stream } from "../../../base/net/net.ts";
+import { type Field, MessageHeaders, receivedField } from "../../../plugin/http/message-headers.ts";
+import type { HttpCall, HttpMessage, PluginHost } from "../../../plugin/plugin.ts";
+import type { PluginConfig } from "../../../policy/plugins.ts";
+import type { HeaderField } from "../../../policy/routing.ts";
+import { readReply } from "../../../protocol/ext-authz/reply.ts";
+import type { ClientView } from "../../context/mesh-view.ts";
+import { connectorToProvider } from "../../context/provider-calls.ts";
+import type { ProxyContext } from "../../context/proxy-context.ts";
+import { ProviderCall } from "../ext-authz/call.ts";
+import {
+  headText,
+  isFraming,
+  isPseudo,
+  latin1Bytes,
+  lineOf,
+  parseLines,
+  readFields,
+} from "./wire.ts";
+
+/** For each plug-in and thread. */
+const CALLS_MAX = 1_024;
+const SENT_BYTES_MAX = 16_777_216;
+const TIMEOUT_MS_MAX = 30_000;
+const ISTIO_CLUSTER = /^outbound\|(\d{1,5})\|\|([^|]+)$/;
+const PSEUDO = [":method", ":path", ":authority"];
+const SILENT = { reserved: [], onRejected() {} };
+
+export interface HttpCallDeps {
+  readonly proxy: ProxyContext;
+  /** The workload under the current snapshot. Undefined if it is gone. */
+  client(): ClientView | undefined;
+}
+
+export class HttpCalls {
+  readonly #config: PluginConfig;
+  readonly #deps: HttpCallDeps;
+  #calls = 0;
+  #bytes = 0;
+
+  constructor(config: PluginConfig, deps: HttpCallDeps) {
+    this.#config = config;
+    this.#deps = deps;
+  }
+
+  /** See PluginHost.httpCall(). */
+  start(
+    call: HttpCall,
+    done: (response: HttpMessage | undefined) => void,
+  ): ReturnType<PluginHost["httpCall"]> {
+    const { cluster } = call;
+    if (this.#resolve(cluster) === undefined) return "unknown_cluster";
+    if (this.#calls >= CALLS_MAX || this.#bytes >= SENT_BYTES_MAX) return "too_many_calls";
+    const bytes = encodeCall(call);
+    if (bytes === undefined) return "invalid_request";
+    const { http2 } = this.#deps.proxy.deps;
+    const isHead = call.headers.some(([name, value]) => name === ":method" && value === "HEAD");
+    const timeoutMs = Math.min(call.timeoutMs || TIMEOUT_MS_MAX, TIMEOUT_MS_MAX);
+    let isOpen = true;
+    const end = (): void => {
+      if (isOpen) this.#count(-1, bytes);
+      isOpen = false;
+    };
+    const stream = new ProviderCall(http2, (response) => {
+      if (!isOpen) return;
+      end();
+      done(this.#decode(response, isHead));
+    });
+    this.#count(1, bytes);
+    // The thread's head still belongs to the request that the plug-in is handling. A call that is
+    // cancelled meanwhile is not sent.
+    http2.soon(() => {
+      const serve = (one: Stream): void => this.#connect(one, cluster, timeoutMs);
+      if (isOpen) stream.send(serve, bytes, 0, bytes.length - EDIT_HEADROOM);
+    });
+    return () => {
+      end();
+      http2.soon(() => stream.cancel());
+    };
+  }
+
+  #count(calls: number, { length }: Uint8Array): void {
+    this.#calls += calls;
+    this.#bytes += calls * length;
+  }
+
+  #resolve(cluster: string) {
+    const { clusters } = this.#config;
+    const [, port, host = ""] = ISTIO_CLUSTER.exec(cluster) ?? [];
+    const named = Object.hasOwn(clusters, cluster) ? clusters[cluster] : undefined;
+    const target = named ?? { host, port: Number(port) };
+    const client = this.#deps.client();
+    const at = client?.mesh.tables.serviceByHost(target.host, target.port);
+    return client === undefined || at === undefined || client.isHidden(at)
+      ? undefined
+      : { client, target };
+  }
+
+  #connect(stream: Stream, cluster: string, timeoutMs: number): void {
+    const found = this.#resolve(cluster);
+    const own = { name: this.#config.name, form: "http" };
+    const serve =
+      found &&
+      connectorToProvider(
+        this.#deps.proxy,
+        found.client,
+        { ...own, ...found.target },
+        undefined,
+        timeoutMs,
+      );
+    if (typeof serve === "function") serve(stream);
+    else stream.reset();
+  }
+
+  #decode(bytes: Uint8Array, isHead: boolean): HttpMessage | undefined {
+    const reply = readReply(this.#deps.proxy.context.responseHead, bytes, isHead);
+    if (!reply.ok || !reply.value.isWhole) return undefined;
+    const { head, content, trailers } = reply.value;
+    const fields = readFields(head, headText(head), [receivedField(":status", `${head.status}`)]);
+    return {
+      headers: pairsOf(fields),
+      body: content,
+      trailers: pairsOf(parseLines(trailers, trailers.length)),
+    };
+  }
+}
+
+const pairsOf = (fields: readonly Field[]): HeaderField[] =>
+  fields.map(({ name, value }) => [name, value]);
+
+/** Returns the request, followed by EDIT_HEADROOM spare bytes. Reserved headers are left out. */
+function encodeCall({ headers, body, trailers }: HttpCall): Uint8Array | undefined {
+  const valid = new MessageHeaders(
+    "request",
+    PSEUDO.map((name) => receivedField(name, "")),
+    SILENT,
+  );
+  for (const [name, value] of headers) valid.add(name.toLowerCase(), value);
+  const [method, path, host] = PSEUDO.map((name) => valid.values(name)[0]);
+  if (!method || !path || !host) return undefined;
+  const lines = valid.fields.filter((one) => !isPseudo(one) && !isFraming(one)).map(lineOf);
+  const head = `${method} ${path} HTTP/1.1\r\nhost: ${host}\r\nconnection: close\r\n${lines.join("")}`;
+  const [before, after] = framingAround(body.length, trailers, method);
+  return concat([
+    latin1Bytes(head + before),
+    body,
+    latin1Bytes(after),
+    new Uint8Array(EDIT_HEADROOM),
+  ]);
+}
+
+function framingAround(
+  length: number,
+  trailers: readonly HeaderField[],
+  method: string,
+): [string, string] {
+  if (trailers.length === 0) {
+    const isBodiless = length === 0 && (method === "GET" || method === "HEAD");
+    return [isBodiless ? "\r\n" : `content-length: ${length}\r\n\r\n`, ""];
+  }
+  const valid = new MessageHeaders("trailers", [], SILENT);
+  for (const [name, value] of trailers) valid.add(name.toLowerCase(), value);
+  const [size, end] = length === 0 ? ["", ""] : [`${length.toString(16)}\r\n`, "\r\n"];
+  return [
+    `transfer-encoding: chunked\r\n\r\n${size}`,
+    `${end}0\r\n${valid.fields.map(lineOf).join("")}\r\n`,
+  ];
+}

@@ -1,0 +1,80 @@
+// The plug-ins of one listener under one snapshot, and the state that their requests share.
+import type { HeaderRules } from "../../../plugin/http/message-headers.ts";
+import { foldName } from "../../../plugin/http/message-headers.ts";
+import type { LoadedPlugin } from "../../../plugin/http/stage.ts";
+import type { LocalWorkload } from "../../../policy/local-workload.ts";
+import type { PluginConfig, PluginPhase } from "../../../policy/plugins.ts";
+import type { FilterRequest, OutboundRequest } from "../../context/http-filter.ts";
+import type { ProxyContext } from "../../context/proxy-context.ts";
+import { perThread } from "../factory.ts";
+import { claimHeadersOf } from "../jwt.ts";
+import { ResponseScratch } from "./response.ts";
+import type { SharedPlugin } from "./shared-plugin.ts";
+
+export type PluginRequest = FilterRequest | OutboundRequest;
+
+export const PHASES: readonly PluginPhase[] = ["authn", "authz", "stats", "router"];
+/** The first phase after authorization. */
+export const STATS = PHASES.indexOf("stats");
+
+const WARNING_INTERVAL_MS = 60_000;
+const NAME_CHARS_MAX = 64;
+
+const scratchOf = perThread(
+  ({ context }) => new ResponseScratch(context.responseHead.dropped.length),
+);
+
+export class PluginChain implements HeaderRules {
+  readonly proxy: ProxyContext;
+  /** In request order. */
+  readonly plugins: readonly (LoadedPlugin & { readonly plugin: SharedPlugin })[];
+  /** For each phase, the number of plug-ins up to its end. 0 if the phase has none. */
+  readonly phaseEnds: readonly number[];
+  /** The names of all plug-ins, for a fault that any of them may have caused. */
+  readonly names: string;
+  /** The workload's. */
+  readonly namespace: string;
+  readonly reserved: readonly string[];
+  readonly scratch: ResponseScratch;
+  /** By message. */
+  readonly #warnedMs = new Map<string, number>();
+
+  constructor(plugins: PluginChain["plugins"], workload: LocalWorkload, proxy: ProxyContext) {
+    this.proxy = proxy;
+    this.plugins = plugins;
+    this.phaseEnds = PHASES.map(
+      (phase) => plugins.findLastIndex(({ config }) => config.phase === phase) + 1,
+    );
+    this.names = plugins.map(({ config }) => config.name).join(",");
+    this.namespace = workload.namespace;
+    this.reserved = claimHeadersOf(workload.tokenRules ?? []).map(foldName);
+    this.scratch = scratchOf(proxy);
+  }
+
+  /** Keeps the plug-ins loaded for a request, which can reach one after a snapshot has removed it. */
+  retain(): void {
+    for (let i = 0; i < this.plugins.length; i++) this.plugins[i]?.plugin.retain();
+  }
+
+  release(): void {
+    for (let i = 0; i < this.plugins.length; i++) this.plugins[i]?.plugin.release();
+  }
+
+  onRejected(name: string): void {
+    const header = name.slice(0, NAME_CHARS_MAX).replace(/[^\x21-\x7e]/g, "?");
+    this.warn(
+      "ignored a plug-in's change of a header: it is reserved, invalid or too large",
+      undefined,
+      header,
+    );
+  }
+
+  /** Logs each message at most once a minute. */
+  warn(message: string, by: PluginConfig | undefined, header?: string): void {
+    const { context, deps } = this.proxy;
+    const lastMs = this.#warnedMs.get(message);
+    if (lastMs !== undefined && context.recentMs - lastMs < WARNING_INTERVAL_MS) return;
+    this.#warnedMs.set(message, context.recentMs);
+    deps.log.warn(message, { plugin: by?.name ?? this.names, header });
+  }
+}

@@ -1,0 +1,272 @@
+// One request that passes plug-ins. It connects their pipeline to the proxy in two periods:
+//
+//   in the filter chain   the head passes phase by phase, and a plug-in that holds it pauses the request
+//   in an Exchange        the body and the response stream through, with backpressure
+import { Deadline, type Due } from "../../../base/timer-wheel.ts";
+import type { MessageHeaders } from "../../../plugin/http/message-headers.ts";
+import { Pipeline, type PipelineDeps } from "../../../plugin/http/pipeline.ts";
+import type { PluginFailure, PropertyValue } from "../../../plugin/plugin.ts";
+import type { EndUser } from "../../../policy/end-user.ts";
+import type { PluginConfig } from "../../../policy/plugins.ts";
+import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
+import { encodeReply } from "../../../protocol/http1/local-reply.ts";
+import { DECISION_FIELD } from "../../http/request/denial.ts";
+import type { StoredView } from "../../http/request/head-view.ts";
+import { type FieldPlan, type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
+import type { FilteredExchange, StreamFilter } from "../../http/stream-filter.ts";
+import { FAILURES } from "../../upstream/failure.ts";
+import { type PluginChain, type PluginRequest, STATS } from "./plugin-chain.ts";
+import { type RequestFacts, requestProperty } from "./properties.ts";
+import { replyFor } from "./replies.ts";
+import { frameRequest, viewOfFields } from "./request-head.ts";
+import { FilteredResponse } from "./response.ts";
+import { BodyDecoder, BodyEncoder } from "./wire.ts";
+
+/** A plug-in fails if it keeps a message waiting for this long. */
+export const WAIT_MS_MAX = 60_000;
+const TIMEOUT: PluginFailure = {
+  is: "failure",
+  reason: "timeout",
+  message: `it paused a message for ${WAIT_MS_MAX / 1_000} s`,
+};
+
+export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts, Due {
+  readonly chain: PluginChain;
+  readonly pipeline: Pipeline;
+  readonly request: PluginRequest;
+  readonly from: PluginRequest["from"];
+  readonly startMs: number;
+  readonly minorVersion: number;
+  /** Undefined if the request has no body. */
+  readonly decoder: BodyDecoder | undefined;
+  /** The request's headers in each phase that it has entered. */
+  readonly phases: (MessageHeaders | undefined)[] = [undefined, undefined, undefined, undefined];
+  user: EndUser | undefined;
+  /** The x-request-id line that the request got, if it had none. */
+  madeId: Uint8Array | undefined;
+  /** Called after a plug-in has acted, while one of them pauses the request. */
+  onProgress: (() => void) | undefined;
+  /** Undefined while the request is in the filter chain, and after its end. */
+  exchange: FilteredExchange | undefined;
+  readonly #clientKey: string;
+  readonly #isHead: boolean;
+  /** Undefined unless the request's body is being forwarded. */
+  #encoder: BodyEncoder | undefined;
+  #response: FilteredResponse | undefined;
+  #isResponseEnded = false;
+  #isResponsePaused = false;
+  /** Body bytes that the connection will deliver again, because it has parsed the request anew. */
+  #replayedBytes = 0;
+  #chargedBytes = 0;
+  #deadline: Deadline | undefined;
+  #isWaking = false;
+  #isClosed = false;
+
+  constructor(chain: PluginChain, request: PluginRequest) {
+    const { head } = request;
+    const pipeline = new Pipeline(chain.plugins, this);
+    pipeline.requestStages = 0;
+    chain.retain();
+    this.chain = chain;
+    this.pipeline = pipeline;
+    this.request = request;
+    this.from = request.from;
+    this.startMs = chain.proxy.context.recentMs;
+    this.minorVersion = head.minorVersion;
+    this.#clientKey = request.clientKey;
+    this.#isHead = head.isHead;
+    if (head.bodyKind === "none" || head.contentLength === 0) pipeline.end(pipeline.request);
+    else this.decoder = new BodyDecoder(head, pipeline, pipeline.request, chain);
+  }
+
+  /** Call it before the connection delivers the body from its start. */
+  rewind(): void {
+    this.#replayedBytes = this.decoder?.bytesSeen ?? 0;
+  }
+
+  /** Runs the plug-ins. Returns false if their buffers exceed the client's share of memory. */
+  advance(): boolean {
+    const { pipeline } = this;
+    const { context, deps } = this.chain.proxy;
+    pipeline.advance();
+    const unsent = this.#encoder === undefined ? pipeline.request.body : undefined;
+    unsent?.retain();
+    if ((pipeline.waitingStage("request") ?? pipeline.waitingStage("response")) !== undefined) {
+      this.#deadline ??= new Deadline(deps.wheel, this);
+      this.#deadline.set(context.nowMs() + WAIT_MS_MAX);
+    }
+    return this.#charge(pipeline.heldBytes + (unsent?.length ?? 0));
+  }
+
+  #charge(bytes: number): boolean {
+    const growth = bytes - this.#chargedBytes;
+    if (growth === 0) return true;
+    const { proxy, namespace } = this.chain;
+    const quota = proxy.context.pausedByteQuota;
+    this.#chargedBytes = bytes;
+    quota.take(this.#clientKey, growth, namespace);
+    return growth < 0 || quota.hasCapacityFor(this.#clientKey, namespace);
+  }
+
+  onDue(): void {
+    const { pipeline } = this;
+    const stage = pipeline.waitingStage("request") ?? pipeline.waitingStage("response");
+    if (stage !== undefined)
+      this.chain.warn(`a plug-in timed out: ${TIMEOUT.message}`, stage.config);
+    stage?.fail(TIMEOUT);
+  }
+
+  /** Returns the reply if a plug-in has stopped the request or its response. */
+  takeInterruption(): LocalReply | undefined {
+    const { interruption } = this.pipeline;
+    return interruption && this.attribute(replyFor(interruption, this.chain), interruption.by);
+  }
+
+  /** Names the plug-in in the access log, the metrics and `meshctl explain`. */
+  attribute(reply: LocalReply, by?: PluginConfig): LocalReply {
+    const plugin = by?.name ?? this.chain.names;
+    const labels = { plugin, reason: reply.details, response_code: `${reply.status}` };
+    this.chain.proxy.deps.metrics.counter("ironmesh_plugin_replies_total", labels).add();
+    const details = `${reply.details}[${plugin}]`;
+    // Timeouts and overloads are no decisions of the plug-in.
+    if (reply.status < 400 || !reply.details.startsWith("plugin_")) return { ...reply, details };
+    const view = viewOfFields(this.pipeline.request.headers?.received ?? [], this.user);
+    const why = { cause: "connection", by: `${reply.details} ${plugin}` } as const;
+    const decision = this.request.recordDenial(why, view);
+    return { ...reply, details, decision, fields: [...reply.fields, [DECISION_FIELD, decision]] };
+  }
+
+  #invalid(by: PluginConfig | undefined): LocalReply {
+    return this.attribute(localReply(FAILURES.plugin_invalid_message), by);
+  }
+
+  // ---- PipelineDeps
+
+  wake(): void {
+    if (this.#isWaking) return;
+    this.#isWaking = true;
+    this.chain.proxy.deps.http2.soon(() => {
+      this.#isWaking = false;
+      if (this.exchange === undefined) this.onProgress?.();
+      else this.exchange.connection.runProtected(() => this.flush());
+    });
+  }
+
+  onSkipped({ name: plugin }: PluginConfig, { reason }: PluginFailure): void {
+    this.chain.proxy.deps.metrics
+      .counter("ironmesh_plugin_skipped_total", { plugin, reason })
+      .add();
+  }
+
+  property(name: string): PropertyValue | undefined {
+    return requestProperty(name, this, this.chain.proxy);
+  }
+
+  // ---- StreamFilter
+
+  get authorized(): StoredView | undefined {
+    const headers = this.phases.slice(STATS).find((one) => one !== undefined);
+    return headers && viewOfFields(headers.received, this.user);
+  }
+
+  get holdsResponseHead(): boolean {
+    return this.#response?.isHeadSent === false;
+  }
+
+  onForward(exchange: FilteredExchange, head: RequestHead): boolean {
+    const framing = frameRequest(head, this.pipeline.request);
+    this.exchange = exchange;
+    if (framing !== undefined && framing.bodyKind !== "none")
+      this.#encoder = new BodyEncoder(framing);
+    this.rewind();
+    return framing !== undefined;
+  }
+
+  onRequestBody(bytes: Uint8Array, start: number, end: number): void {
+    if (this.pipeline.requestStages === 0) return;
+    const skipped = Math.min(this.#replayedBytes, end - start);
+    this.#replayedBytes -= skipped;
+    this.decoder?.read(bytes, start + skipped, end);
+  }
+
+  onResponseHead(head: ResponseHead, plan: FieldPlan | undefined): void {
+    this.#response = new FilteredResponse(this.pipeline, head, plan, this.chain);
+  }
+
+  onResponseBody(bytes: Uint8Array, start: number, end: number): void {
+    this.#response?.decoder?.read(bytes, start, end);
+  }
+
+  onResponseEnd(): void {
+    this.#response?.decoder?.end();
+    this.#isResponseEnded = true;
+  }
+
+  onLocalReply(exchange: FilteredExchange, reply: LocalReply): boolean {
+    if (this.#response !== undefined) return false;
+    const { scratch } = this.chain;
+    const { status, fields, bytes: body = reply.body } = reply;
+    const bytes = encodeReply({ status, fields, body, isHead: this.#isHead });
+    const headEnd = scratch.parse(bytes, bytes.length, this.#isHead);
+    if (headEnd < 0) return false;
+    this.exchange = exchange;
+    this.#encoder = undefined;
+    this.pipeline.stopRequest();
+    this.#response = new FilteredResponse(this.pipeline, scratch.head, undefined, this.chain);
+    this.#response.isDenial = reply.decision !== undefined;
+    this.onResponseBody(bytes, headEnd, bytes.length);
+    this.onResponseEnd();
+    return true;
+  }
+
+  onUpgrade(head: ResponseHead, plan: FieldPlan | undefined): FieldPlan | LocalReply {
+    this.onResponseHead(head, plan);
+    this.advance();
+    const holder = this.pipeline.waitingStage("response")?.config;
+    return this.takeInterruption() ?? this.#response?.upgradeEdits() ?? this.#invalid(holder);
+  }
+
+  flush(): void {
+    const { exchange, pipeline } = this;
+    if (exchange === undefined) return;
+    const hasMemory = this.advance();
+    const reply = hasMemory ? this.takeInterruption() : localReply(FAILURES.too_many_paused);
+    if (reply !== undefined) exchange.interrupt(reply);
+    else if (this.#response?.send(exchange, this.chain.scratch, this.#isHead) === false)
+      exchange.interrupt(this.#invalid(pipeline.response.resizedBy));
+    else if (this.#isResponseEnded && this.#response?.isSent === true) exchange.complete();
+    else {
+      this.#sendRequest(exchange);
+      if (!this.#isClosed && this.#response !== undefined) this.#throttleResponse(exchange);
+    }
+  }
+
+  #sendRequest(exchange: FilteredExchange): void {
+    const { pipeline } = this;
+    const encoder = this.#encoder;
+    if (encoder === undefined || encoder.isDone) return;
+    const body = encoder.take(pipeline.request);
+    if (body === "mismatch") exchange.interrupt(this.#invalid(pipeline.request.resizedBy));
+    else if (body !== undefined) exchange.sendFilteredBody(body.bytes, body.start, body.end);
+    if (this.#encoder !== undefined)
+      exchange.throttleRequest(pipeline.waitingStage("request") !== undefined);
+  }
+
+  #throttleResponse(exchange: FilteredExchange): void {
+    const wasPaused = this.#isResponsePaused;
+    this.#isResponsePaused = this.pipeline.waitingStage("response") !== undefined;
+    if (this.#isResponsePaused) exchange.pauseResponse();
+    else if (wasPaused && exchange.response.unsentBytes === 0) exchange.resumeResponse();
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.pipeline.close();
+    this.chain.release();
+    this.exchange = undefined;
+    this.onProgress = undefined;
+    this.#encoder = undefined;
+    this.#deadline?.cancel();
+    this.#charge(0);
+  }
+}

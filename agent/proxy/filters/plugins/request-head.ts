@@ -1,0 +1,128 @@
+// Shows a request's head to plug-ins, and applies their changes to it.
+import { toByteString } from "../../../base/bytes.ts";
+import {
+  type Field,
+  type MessageHeaders,
+  receivedField,
+} from "../../../plugin/http/message-headers.ts";
+import type { Message } from "../../../plugin/http/stage.ts";
+import type { EndUser } from "../../../policy/end-user.ts";
+import type { HeaderField } from "../../../policy/routing.ts";
+import type { Framing } from "../../../protocol/http1/body.ts";
+import { appendFields, replaceRequestLine } from "../../../protocol/http1/extend.ts";
+import { ADDED_BYTES_MAX, HEAD_LIMITS, RequestHead } from "../../../protocol/http1/head.ts";
+import { normalizeTarget, type PathNormalization } from "../../../protocol/http1/normalize.ts";
+import { readRequestHead } from "../../../protocol/http1/read-request.ts";
+import type { ChainRequest } from "../../context/http-filter.ts";
+import { type StoredView, viewOf } from "../../http/request/head-view.ts";
+import { FAILURES, type Failure } from "../../upstream/failure.ts";
+import { withoutBlanks } from "../mutations.ts";
+import {
+  framingLine,
+  framingOf,
+  headText,
+  isPseudo,
+  latin1Bytes,
+  readFields,
+  textOf,
+} from "./wire.ts";
+
+/** Returns the fields in Envoy's form. `own` are those that the agent writes when it forwards. */
+export function readRequest(head: RequestHead, own: readonly HeaderField[]): Field[] {
+  const text = headText(head);
+  const { start, hostField } = head;
+  const host = hostField < 0 ? "" : text.slice(head.hostStart - start, head.hostEnd - start);
+  const path = text.slice(head.targetStart - start, head.targetEnd - start);
+  const pseudo = [
+    { name: ":authority", value: host, spelling: "" },
+    { name: ":path", value: path, spelling: "" },
+    { name: ":method", value: head.method, spelling: "" },
+    { name: ":scheme", value: head.scheme, spelling: "" },
+  ];
+  let fields = readFields(head, text, pseudo, hostField);
+  for (const [name, value] of own) {
+    if (head.find(name) >= 0) fields = fields.filter((one) => one.name !== name);
+    fields.push(receivedField(name, toByteString(value)));
+  }
+  return fields;
+}
+
+export const changesLine = ({ removed }: MessageHeaders): boolean =>
+  removed.length > 0 && removed.some((name) => name.startsWith(":"));
+
+/** Repeats the plug-ins' changes on the thread's head. Returns a failure if the result is invalid. */
+export function applyChanges(
+  request: ChainRequest,
+  headers: MessageHeaders,
+  normalization: PathNormalization | undefined,
+): Failure | undefined {
+  const { head } = request;
+  const { fields, received, removed } = headers;
+  if (fields === received) return undefined;
+  if (changesLine(headers) && !replaceLine(head, headers, normalization))
+    return FAILURES.plugin_invalid_message;
+  if (removed.length > 0) request.mutate({ remove: removed });
+  let lines = "";
+  for (let i = 0; i < fields.length; i++) {
+    const field = fields[i] as Field;
+    if (field.spelling === undefined && !isPseudo(field))
+      lines += `${field.name}: ${withoutBlanks(field.value)}\r\n`;
+  }
+  return appendFields(head, latin1Bytes(lines)) ? undefined : FAILURES.head_too_long;
+}
+
+const LINE_LIMITS = { ...HEAD_LIMITS, headBytesMax: HEAD_LIMITS.headBytesMax + ADDED_BYTES_MAX };
+
+/** Validates and normalizes the new request line and Host, as if a client had sent them. */
+function replaceLine(
+  head: RequestHead,
+  headers: MessageHeaders,
+  normalization: PathNormalization | undefined,
+): boolean {
+  const [method, path, host] = [":method", ":path", ":authority"].map(
+    (one) => headers.values(one)[0],
+  );
+  const rest = host === "" ? "HTTP/1.0" : `HTTP/1.1\r\nhost: ${host}`;
+  const bytes = latin1Bytes(`${method} ${path} ${rest}\r\n\r\n`);
+  const line = new RequestHead(1);
+  if (readRequestHead(line, bytes, 0, bytes.length, LINE_LIMITS) < 0) return false;
+  return normalizeTarget(line, normalization) >= 0 && replaceRequestLine(head, line);
+}
+
+/** Gives the head the framing of the filtered body. Returns undefined if the head gets too large. */
+export function frameRequest(head: RequestHead, message: Message): Framing | undefined {
+  const declared = head.joined("content-length");
+  if (declared === undefined && head.bodyKind === "none" && message.body === undefined)
+    return { bodyKind: "none", contentLength: -1 };
+  let framing = framingOf(message, declared, head.bodyKind);
+  // A request without Host is forwarded as HTTP/1.0, which has no chunks.
+  if (head.hostField < 0 && framing.bodyKind === "chunked")
+    framing = { bodyKind: "length", contentLength: head.contentLength };
+  const { bodyKind, contentLength } = framing;
+  const wanted = bodyKind === "length" ? `${contentLength}` : undefined;
+  if (declared === wanted && head.isChunked === (bodyKind === "chunked")) return framing;
+  head.drop("content-length");
+  head.drop("transfer-encoding");
+  head.bodyKind = bodyKind;
+  head.contentLength = contentLength;
+  head.isChunked = bodyKind === "chunked";
+  return appendFields(head, latin1Bytes(framingLine(framing))) ? framing : undefined;
+}
+
+/** Returns a request with these fields, as policies see it. */
+export function viewOfFields(all: readonly Field[], user: EndUser | undefined): StoredView {
+  const pseudo = (name: string): string =>
+    textOf(all.find((one) => one.name === name)?.value ?? "");
+  const authority = pseudo(":authority");
+  const fields = all.flatMap((one): HeaderField[] =>
+    isPseudo(one) ? [] : [[one.name, textOf(one.value)]],
+  );
+  return viewOf({
+    method: pseudo(":method"),
+    path: pseudo(":path"),
+    scheme: pseudo(":scheme"),
+    authority,
+    user,
+    fields: [["host", authority], ...fields],
+  });
+}

@@ -1,0 +1,175 @@
+// The response direction of a request with plug-ins: decodes the upstream's response or a local
+// reply into the pipeline, and writes the pipeline's output to the client.
+import { copyBytes } from "../../../base/copy-bytes.ts";
+import {
+  type Field,
+  type HeaderRules,
+  MessageHeaders,
+} from "../../../plugin/http/message-headers.ts";
+import type { Pipeline } from "../../../plugin/http/pipeline.ts";
+import type { Framing } from "../../../protocol/http1/body.ts";
+import {
+  ADDED_BYTES_MAX,
+  type BodyKind,
+  HEAD_LIMITS,
+  type HeadLimits,
+  ResponseHead,
+} from "../../../protocol/http1/head.ts";
+import { reasonOf } from "../../../protocol/http1/local-reply.ts";
+import { readResponseHead } from "../../../protocol/http1/read-response.ts";
+import type { FieldPlan } from "../../http/request/traffic-plan.ts";
+import type { FilteredExchange } from "../../http/stream-filter.ts";
+import {
+  BodyDecoder,
+  BodyEncoder,
+  framingLine,
+  framingOf,
+  headText,
+  isFraming,
+  isPseudo,
+  latin1Bytes,
+  lineOf,
+  parseLines,
+  readFields,
+} from "./wire.ts";
+
+const NO_BODY: Framing = { bodyKind: "none", contentLength: -1 };
+const CHUNKED: Framing = { bodyKind: "chunked", contentLength: -1 };
+const HEAD_BYTES_MAX = HEAD_LIMITS.headBytesMax + ADDED_BYTES_MAX;
+
+/** A thread's memory for the response that it is encoding. */
+export class ResponseScratch {
+  readonly head: ResponseHead;
+  readonly bytes = new Uint8Array(HEAD_BYTES_MAX);
+  /** Only for writing text. Streams must not get it, because its slice() makes no copy. */
+  readonly buffer = Buffer.from(this.bytes.buffer);
+  readonly #limits: HeadLimits;
+
+  constructor(headersMax: number) {
+    this.head = new ResponseHead(headersMax);
+    this.#limits = { ...HEAD_LIMITS, headersMax, headBytesMax: HEAD_BYTES_MAX };
+  }
+
+  /** Parses bytes[0..end) into `head`. Returns the head's end, or a negative number. */
+  parse(bytes: Uint8Array, end: number, isHead: boolean): number {
+    return readResponseHead(this.head, bytes, 0, end, this.#limits, isHead, false);
+  }
+}
+
+export class FilteredResponse {
+  /** Undefined if the response has no body. */
+  readonly decoder: BodyDecoder | undefined;
+  /** True for a policy's denial, which no plug-in may turn into a success. */
+  isDenial = false;
+  readonly #pipeline: Pipeline;
+  readonly #headers: MessageHeaders;
+  readonly #status: number;
+  readonly #reason: string;
+  readonly #received: BodyKind;
+  /** Undefined until the head is sent. */
+  #encoder: BodyEncoder | undefined;
+
+  constructor(
+    pipeline: Pipeline,
+    head: ResponseHead,
+    plan: FieldPlan | undefined,
+    rules: HeaderRules,
+  ) {
+    if (plan !== undefined) for (const name of plan.drops) head.drop(name);
+    const text = headText(head);
+    const status = { name: ":status", value: `${head.status}`, spelling: "" };
+    const fields = readFields(head, text, [status]);
+    let framing: Framing = head;
+    if (plan !== undefined && plan.tail.length > 0) {
+      const added = parseLines(plan.tail, plan.tail.length);
+      fields.push(...added);
+      // The translation to gRPC-Web has framed the body anew.
+      if (added.some(({ name }) => name === "transfer-encoding")) framing = CHUNKED;
+    }
+    this.#pipeline = pipeline;
+    this.#status = head.status;
+    this.#reason = text.slice(head.reasonStart - head.start, head.reasonEnd - head.start);
+    this.#received = framing.bodyKind;
+    this.#headers = new MessageHeaders("response", fields, rules);
+    pipeline.addHeaders(pipeline.response, this.#headers);
+    if (framing.bodyKind === "none") pipeline.end(pipeline.response);
+    else this.decoder = new BodyDecoder(framing, pipeline, pipeline.response, rules);
+  }
+
+  get isHeadSent(): boolean {
+    return this.#encoder !== undefined;
+  }
+
+  get isSent(): boolean {
+    return this.#encoder?.isDone === true;
+  }
+
+  /** Writes the pipeline's output. Returns false if the plug-ins have made it invalid. */
+  send(exchange: FilteredExchange, scratch: ResponseScratch, isHead: boolean): boolean {
+    const message = this.#pipeline.response;
+    if (this.#encoder === undefined)
+      return !message.hasHead || this.#sendHead(exchange, scratch, isHead);
+    const body = this.#encoder.take(message);
+    if (body === undefined || body === "mismatch") return body === undefined;
+    exchange.responseBytes += body.length;
+    exchange.response.sendBody(body.bytes, body.start, body.end);
+    return true;
+  }
+
+  /** The head passes the strict parser, like that of any upstream. */
+  #sendHead(exchange: FilteredExchange, scratch: ResponseScratch, isHead: boolean): boolean {
+    const message = this.#pipeline.response;
+    const wanted = Number(this.#headers.fields[0]?.value);
+    const status = this.isDenial && wanted < 300 ? this.#status : wanted;
+    const declared = this.#headers.values("content-length")[0];
+    const hasBody = !isHead && status !== 204 && status !== 304;
+    const framing = hasBody ? framingOf(message, declared, this.#received) : NO_BODY;
+    const encoder = new BodyEncoder(framing);
+    const body = encoder.take(message);
+    const text = this.#headText(status, this.#keepsFraming(framing, declared, status), framing);
+    const { bytes, head } = scratch;
+    if (body === "mismatch" || text.length > bytes.length) return false;
+    const headEnd = scratch.buffer.write(text, "latin1");
+    if (scratch.parse(bytes, headEnd, isHead) !== headEnd) return false;
+    // One write carries the head and a small body.
+    const isSmall = body !== undefined && headEnd + body.length <= bytes.length;
+    if (isSmall) copyBytes(body.bytes, body.start, body.end, bytes, headEnd);
+    const stop = isSmall ? headEnd + body.length : headEnd;
+    if (exchange.response.sendHead(head, undefined, bytes, headEnd, stop, 0) < 0) return false;
+    this.#encoder = encoder;
+    exchange.status = status;
+    exchange.responseBytes += headEnd + (body?.length ?? 0);
+    if (body !== undefined && !isSmall)
+      exchange.response.sendBody(body.bytes, body.start, body.end);
+    return true;
+  }
+
+  /** True if the headers already state this framing. */
+  #keepsFraming(
+    { bodyKind, contentLength }: Framing,
+    declared: string | undefined,
+    status: number,
+  ): boolean {
+    if (bodyKind === "none") return status !== 204 || status === this.#status;
+    if (bodyKind !== this.#received) return false;
+    return bodyKind === "length" ? Number(declared) === contentLength : declared === undefined;
+  }
+
+  #headText(status: number, keepsFraming: boolean, framing: Framing): string {
+    const { fields } = this.#headers;
+    let text = `HTTP/1.1 ${status} ${status === this.#status ? this.#reason : reasonOf(status)}\r\n`;
+    for (let i = 1; i < fields.length; i++) {
+      const field = fields[i] as Field;
+      if (keepsFraming || !isFraming(field)) text += lineOf(field);
+    }
+    return `${text}${keepsFraming ? "" : framingLine(framing)}\r\n`;
+  }
+
+  /** The edits that turn a 101 into the plug-ins' result. Undefined if they hold or replace it. */
+  upgradeEdits(): FieldPlan | undefined {
+    const { received, fields, removed } = this.#headers;
+    if (!this.#pipeline.response.hasHead || removed.includes(":status")) return undefined;
+    const lines = fields.filter((one) => !isPseudo(one) && !isFraming(one)).map(lineOf);
+    return { drops: received.map(({ name }) => name), tail: latin1Bytes(lines.join("")) };
+  }
+}

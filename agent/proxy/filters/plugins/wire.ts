@@ -1,0 +1,155 @@
+// Converts between HTTP/1.1 bytes and the headers, content and trailers that plug-ins see. A plug-in
+// never writes framing: the encoder checks each body against the head that was sent.
+import { concat, readLatin1, readText } from "../../../base/bytes.ts";
+import { BodyBuffer } from "../../../plugin/http/body-buffer.ts";
+import {
+  type Field,
+  type HeaderRules,
+  MessageHeaders,
+  receivedField,
+} from "../../../plugin/http/message-headers.ts";
+import type { Pipeline } from "../../../plugin/http/pipeline.ts";
+import type { Message } from "../../../plugin/http/stage.ts";
+import { BodyReader, type Framing } from "../../../protocol/http1/body.ts";
+import type { BodyKind, Head } from "../../../protocol/http1/head.ts";
+
+/** The bytes of a binary string. */
+export function latin1Bytes(text: string): Uint8Array {
+  const bytes = new Uint8Array(text.length);
+  for (let i = 0; i < bytes.length; i++) bytes[i] = text.charCodeAt(i);
+  return bytes;
+}
+
+/** Converts a binary string to the text that policies compare (ADR 101). */
+export const textOf = (binary: string): string => readText(latin1Bytes(binary), 0, binary.length);
+
+export const headText = (head: Head): string => readLatin1(head.bytes, head.start, head.headEnd);
+
+/** Appends the head's forwarded fields, except number `skipped`. `text` is headText(head). */
+export function readFields(head: Head, text: string, to: Field[], skipped = -1): Field[] {
+  const { fields, dropped, start } = head;
+  for (let i = 0; i < head.fieldCount; i++) {
+    if (dropped[i] === 1 || i === skipped) continue;
+    const at = i * 4;
+    const name = text.slice((fields[at] as number) - start, (fields[at + 1] as number) - start);
+    const value = text.slice(
+      (fields[at + 2] as number) - start,
+      (fields[at + 3] as number) - start,
+    );
+    to.push(receivedField(name, value));
+  }
+  return to;
+}
+
+/** Parses valid field lines that end in CR or CRLF. */
+export function parseLines(bytes: Uint8Array, length: number): Field[] {
+  const lines = readLatin1(bytes, 0, length).matchAll(/([^\r\n:]+):[ \t]*([^\r]*)\r/g);
+  return Array.from(lines, ([, name = "", value = ""]) => receivedField(name, value));
+}
+
+export const lineOf = ({ name, spelling = name, value }: Field): string =>
+  `${spelling}: ${value}\r\n`;
+
+export const isPseudo = ({ name }: Field): boolean => name.charCodeAt(0) === 58;
+export const isFraming = ({ name }: Field): boolean =>
+  name === "content-length" || name === "transfer-encoding";
+
+/** Feeds the body of one message to the pipeline. */
+export class BodyDecoder {
+  /** True after a framing error. The connection finds it too, and rejects the message. */
+  isMalformed = false;
+  readonly #reader = new BodyReader(true);
+  readonly #pipeline: Pipeline;
+  readonly #message: Message;
+  readonly #rules: HeaderRules;
+
+  constructor(framing: Framing, pipeline: Pipeline, message: Message, rules: HeaderRules) {
+    this.#reader.begin(framing);
+    this.#pipeline = pipeline;
+    this.#message = message;
+    this.#rules = rules;
+  }
+
+  get isDone(): boolean {
+    return this.#reader.isDone;
+  }
+
+  /** With the framing. */
+  get bytesSeen(): number {
+    return this.#reader.bytesSeen;
+  }
+
+  /** Ignores bytes after the body's end. */
+  read(bytes: Uint8Array, start: number, end: number): void {
+    const reader = this.#reader;
+    if (reader.isDone) return;
+    for (let at = start; at < end && !reader.isDone && !this.isMalformed; ) {
+      at = reader.nextContent(bytes, at, end);
+      this.isMalformed = at < 0;
+      const { contentStart, contentEnd } = reader;
+      if (contentStart < contentEnd)
+        this.#pipeline.addBody(this.#message, new BodyBuffer(bytes, contentStart, contentEnd));
+    }
+    if (!reader.isDone) return;
+    const fields = reader.trailerBytes > 1 && parseLines(reader.trailers, reader.trailerBytes);
+    const trailers = fields ? new MessageHeaders("trailers", fields, this.#rules) : undefined;
+    this.#pipeline.end(this.#message, trailers);
+  }
+
+  /** Ends a body that the connection's close delimits. */
+  end(): void {
+    if (!this.#reader.isDone && this.#reader.end()) this.#pipeline.end(this.#message);
+  }
+}
+
+/**
+ * Chooses the framing of a message whose head leaves the plug-ins. `declared` is its Content-Length
+ * now, and `received` is the framing with which it arrived.
+ */
+export function framingOf(
+  message: Message,
+  declared: string | undefined,
+  received: BodyKind,
+): Framing {
+  const hasLength = declared !== undefined || received === "none";
+  if (hasLength && message.isEnded && message.trailers === undefined)
+    return { bodyKind: "length", contentLength: message.body?.length ?? 0 };
+  if (declared !== undefined && message.resizedBy === undefined && message.trailers === undefined)
+    return { bodyKind: "length", contentLength: Number(declared) };
+  return { bodyKind: received === "until_close" ? received : "chunked", contentLength: -1 };
+}
+
+export function framingLine({ bodyKind, contentLength }: Framing): string {
+  if (bodyKind === "length") return `content-length: ${contentLength}\r\n`;
+  return bodyKind === "chunked" ? "transfer-encoding: chunked\r\n" : "";
+}
+
+/** Frames the pipeline's output. The kind `none` discards it. */
+export class BodyEncoder {
+  isDone = false;
+  readonly #kind: BodyKind;
+  #left: number;
+
+  constructor({ bodyKind, contentLength }: Framing) {
+    this.#kind = bodyKind;
+    this.#left = contentLength;
+  }
+
+  /** Takes the message's output. `mismatch`: the body contradicts the Content-Length that was sent. */
+  take(message: Message): BodyBuffer | undefined | "mismatch" {
+    const { body, isEnded, trailers } = message;
+    message.body = undefined;
+    if (this.isDone) return undefined;
+    this.isDone = isEnded;
+    if (this.#kind === "length") {
+      this.#left -= body?.length ?? 0;
+      // The peer must not take a body for complete while more of it can follow.
+      return this.#left < 0 || (this.#left === 0) !== isEnded ? "mismatch" : body;
+    }
+    if (this.#kind !== "chunked") return this.#kind === "none" ? undefined : body;
+    const last = isEnded ? `0\r\n${trailers?.fields.map(lineOf).join("") ?? ""}\r\n` : "";
+    if (body === undefined) return isEnded ? new BodyBuffer(latin1Bytes(last)) : undefined;
+    const size = latin1Bytes(`${body.length.toString(16)}\r\n`);
+    return new BodyBuffer(concat([size, body.content, latin1Bytes(`\r\n${last}`)]));
+  }
+}
