@@ -31,6 +31,8 @@ export interface SupervisorDeps extends PluginDeps {
 /** Failures without a completed stream between them, before the backoff begins. */
 const IMMEDIATE_RESTARTS_MAX = 3;
 const BACKOFF = { baseMs: 200, maxMs: 10_000 };
+/** A plug-in that has worked probably fails on some input, and a client may send that on purpose. */
+const WORKING_BACKOFF_MS_MAX = 1_000;
 /** Only the garbage collector frees a failed instance. This charge bounds the rate of that garbage. */
 const DISPOSAL_CPU_MS = 10;
 const DISPOSAL_CPU_MS_PER_MIB = 2;
@@ -60,6 +62,7 @@ export class Supervisor implements Plugin {
   #lastFailure: PluginFailure | undefined;
   #consecutiveFailures = 0;
   #backoffUntilMs = Number.NEGATIVE_INFINITY;
+  #backoffMsMax = BACKOFF.maxMs;
   #isReleased = false;
 
   constructor({ name, code }: Pick<PluginConfig, "name" | "code">, deps: SupervisorDeps) {
@@ -79,10 +82,7 @@ export class Supervisor implements Plugin {
 
   open(host: StreamHost): PluginStream | PluginFailure {
     const obstacle = this.start();
-    if (obstacle === undefined) {
-      this.account.allow(this.#deps.limits.requestCpuMs);
-      return (this.#vm as Vm).open(host);
-    }
+    if (obstacle === undefined) return (this.#vm as Vm).open(host);
     if (obstacle !== this.#lastFailure) this.#telemetry.failed(obstacle.reason, obstacle.message);
     return obstacle;
   }
@@ -121,6 +121,7 @@ export class Supervisor implements Plugin {
       account: this.account,
       telemetry: this.#telemetry,
       failed: (cause) => this.#failed(cause),
+      reopen: (host) => this.open(host),
       completed: () => this.#completed(),
     };
     const code = this.#code;
@@ -130,6 +131,7 @@ export class Supervisor implements Plugin {
   #completed(): void {
     this.#consecutiveFailures = 0;
     this.#backoff.reset();
+    this.#backoffMsMax = WORKING_BACKOFF_MS_MAX;
     if (this.#isReleased) this.#stopIfDrained();
   }
 
@@ -147,7 +149,7 @@ export class Supervisor implements Plugin {
     }
     if (cause.reason !== "suspended") this.#consecutiveFailures++;
     if (!wasRunning || this.#consecutiveFailures > IMMEDIATE_RESTARTS_MAX)
-      this.#backoffUntilMs = this.#deps.clock.nowMs() + this.#backoff.nextMs();
+      this.#backoffUntilMs = this.#deps.clock.nowMs() + this.#backoff.nextMs(this.#backoffMsMax);
     if (this.#code.is === "wasm") this.#startAfter(RETRY_MS);
   }
 

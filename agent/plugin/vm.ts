@@ -29,6 +29,8 @@ export interface VmDeps extends PluginDeps {
   failed(failure: PluginFailure): void;
   /** Called when a stream has closed without a failure. */
   completed(): void;
+  /** Opens a stream in the VM that replaces a failed one. */
+  reopen(host: StreamHost): PluginStream | PluginFailure;
 }
 
 /** The proxy's work for an HTTP call runs outside the callback, so an estimate is charged. */
@@ -60,7 +62,13 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
     while (this.streams.has(this.#lastId));
     const stream = this.createStream(this.#lastId, host);
     this.streams.set(stream.id, stream);
+    this.allow(this.deps.limits.requestCpuMs);
     return stream;
+  }
+
+  /** Grants CPU time for traffic. */
+  allow(cpuMs: number): void {
+    this.deps.account.allow(cpuMs, this.streams.size * this.deps.limits.requestCpuMs);
   }
 
   /** Ends a VM that has no streams. */
@@ -108,8 +116,7 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
     this.#dispose();
     const lost = [...this.streams.values()];
     this.streams.clear();
-    for (const stream of lost)
-      if (stream.wants("request") || stream.wants("response")) stream.host.fail(failure);
+    for (const stream of lost) if (stream.needsVm()) stream.host.fail(failure);
   }
 }
 
@@ -141,7 +148,8 @@ export abstract class VmStream implements PluginStream {
 
   abstract onHeaders(direction: Direction, isEnd: boolean): StreamAction;
   abstract onTrailers(direction: Direction): StreamAction;
-  /** True at least while the direction is held, or its callback is running. */
+  /** Whether the stream is lost if its VM fails now. */
+  abstract needsVm(): boolean;
   abstract wants(direction: Direction): boolean;
   protected abstract deliverBody(
     direction: Direction,
@@ -153,7 +161,7 @@ export abstract class VmStream implements PluginStream {
 
   onBody(direction: Direction, length: number, isEnd: boolean): StreamAction {
     const held = this.#heldBody(direction);
-    this.#vm.deps.account.allow(CHUNK_CPU_MS + Math.max(0, length - held.length) * BYTE_CPU_MS);
+    this.#vm.allow(CHUNK_CPU_MS + Math.max(0, length - held.length) * BYTE_CPU_MS);
     held.length = length;
     const action = this.deliverBody(direction, length, isEnd);
     if (action === "continue") this.#releaseBody(direction);

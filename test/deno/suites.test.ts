@@ -57,6 +57,14 @@ function underDeno(deno: string): void {
     return Number(count);
   }
 
+  test("the plug-in sandbox, proxy-wasm and Lua pass their own suites", () => {
+    const names = ["budgets", "isolation", "lua", "wasm"];
+    suites([
+      ...names.map((name) => `agent/plugin/tests/${name}.test.ts`),
+      "test/e2e/programs/rust-plugins.test.ts",
+    ]);
+  });
+
   test("the loop, TCP with and without io_uring, and addresses pass their own suites", () => {
     const files = [
       "loop/loop",

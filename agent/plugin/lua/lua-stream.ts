@@ -5,7 +5,7 @@
 //                    running <--> body | chunk | trailers | call   (suspended until that arrives)
 //
 // The headers stay held while a handler awaits `body` or `call`, and pass on in the other states.
-import type { Direction, HttpMessage, StreamAction, StreamHost } from "../plugin.ts";
+import type { Direction, HttpMessage, PluginStream, StreamAction, StreamHost } from "../plugin.ts";
 import { type Vm, VmStream } from "../vm.ts";
 
 export type Awaited = "body" | "chunk" | "trailers" | "call" | "responded";
@@ -46,6 +46,8 @@ export class LuaStream extends VmStream {
   readonly #vm: Interpreter;
   readonly #request: Handler;
   readonly #response: Handler;
+  /** Runs the response's handler, if the VM failed while the request was at its server. */
+  #successor: PluginStream | undefined;
 
   constructor(id: number, host: StreamHost, vm: Interpreter) {
     super(id, host, vm);
@@ -56,12 +58,15 @@ export class LuaStream extends VmStream {
 
   onHeaders(direction: Direction, isEnd: boolean): StreamAction {
     const handler = this.#handler(direction);
+    if (handler.state === "new" && this.#vm.sandbox.isDisposed) return this.#reopen(isEnd);
     handler.isEnd = isEnd;
     if (handler.state === "new") this.#vm.run(handler);
     return nextAction(handler);
   }
 
-  protected deliverBody(direction: Direction, _length: number, isEnd: boolean): StreamAction {
+  protected deliverBody(direction: Direction, length: number, isEnd: boolean): StreamAction {
+    if (this.#successor && direction === "response")
+      return this.#successor.onBody(direction, length, isEnd);
     const handler = this.#handler(direction);
     const { state } = handler;
     handler.isEnd = isEnd;
@@ -73,6 +78,7 @@ export class LuaStream extends VmStream {
   }
 
   onTrailers(direction: Direction): StreamAction {
+    if (this.#successor && direction === "response") return this.#successor.onTrailers(direction);
     const handler = this.#handler(direction);
     const { state } = handler;
     handler.isEnd = true;
@@ -93,11 +99,29 @@ export class LuaStream extends VmStream {
     return this.#handler(direction).state !== "done";
   }
 
+  needsVm(): boolean {
+    const { state } = this.#response;
+    return this.#request.state !== "done" || (state !== "new" && state !== "done");
+  }
+
   protected finish(): void {
+    this.#successor?.close();
     this.#request.state = "done";
     this.#response.state = "done";
     this.#vm.abort(this.#request);
     this.#vm.abort(this.#response);
+  }
+
+  #reopen(isEnd: boolean): StreamAction {
+    if (this.needsVm()) return "continue"; // the host has already received the failure
+    const opened = this.#vm.deps.reopen(this.host);
+    if (opened.is === "failure") {
+      this.host.fail(opened);
+      return "wait";
+    }
+    if (opened instanceof LuaStream) opened.#request.state = "done";
+    this.#successor = opened;
+    return opened.onHeaders("response", isEnd);
   }
 
   #handler(direction: Direction): Handler {

@@ -36,8 +36,10 @@ export class Budget {
   }
 }
 
-/** Unused allowance accumulates up to this, which covers pauses and the responses of a burst. */
+/** The unused allowance of closed streams accumulates up to this, which covers pauses. */
 const ALLOWANCE_MS_MAX = 100;
+/** Covers a new plug-in's first, slow requests, even if its namespace's budget is empty. */
+const INITIAL_ALLOWANCE_MS = 50;
 
 export interface UsageObserver {
   usedCpu(ms: number): void;
@@ -53,7 +55,7 @@ export class Account {
   readonly #own: Budget;
   readonly #namespace: Budget;
   readonly #observer: UsageObserver;
-  #allowanceMs = 0;
+  #allowanceMs = INITIAL_ALLOWANCE_MS;
 
   constructor(own: Budget, namespace: Budget, observer: UsageObserver) {
     this.#own = own;
@@ -70,8 +72,9 @@ export class Account {
     return this.#allowanceMs > 0 || (this.#own.balanceMs() > 0 && this.#namespace.balanceMs() > 0);
   }
 
-  allow(cpuMs: number): void {
-    this.#allowanceMs = Math.min(ALLOWANCE_MS_MAX, this.#allowanceMs + cpuMs);
+  /** `openMs` is the allowance of the open streams, whose responses may all arrive at once. */
+  allow(cpuMs: number, openMs: number): void {
+    this.#allowanceMs = Math.min(ALLOWANCE_MS_MAX + openMs, this.#allowanceMs + cpuMs);
   }
 
   /** Returns false if the debt is so large that open streams must end too. */

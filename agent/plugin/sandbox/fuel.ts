@@ -1,21 +1,9 @@
 // Inserts fuel checks into a function. One unit of fuel is about one instruction. A check subtracts
 // from a global, and calls the host when the result is negative. Checks stand at the function's
 // entry, at each loop's head, before bulk operations, and wherever a path would grow too long.
+import { type Appended, call, check } from "./appended.ts";
 import { leb, Reader, type Writer } from "./binary.ts";
-import { EMPTY_BLOCK, OP, skipBlockType, skipImmediates, skipMisc } from "./opcodes.ts";
-
-/** The first free index of each index space. Appended items renumber nothing. */
-export interface Appended {
-  readonly type: number;
-  readonly function: number;
-  readonly table: number;
-  readonly global: number;
-}
-
-/** Positions in the appended table. Both functions map an i32 to an i32. */
-export const HOST_FUNCTIONS = { refuel: 0, grow: 1 } as const;
-/** Positions in appendedFunctions(). */
-const APPENDED = { refuel: 0, grow: 1, bytes: 2, elements: 3 } as const;
+import { OP, skipBlockType, skipImmediates, skipMisc } from "./opcodes.ts";
 
 const CHECK_FUEL = 24;
 /** Instructions on any path between two checks of one function. */
@@ -94,8 +82,9 @@ export class FunctionRewriter {
         this.#copied = code.at;
         break;
       case OP.miscPrefix: {
-        const unit = skipMisc(code);
-        if (unit !== undefined) this.#insert(start, call(this.#appended, unit));
+        const bulk = skipMisc(code);
+        if (bulk !== undefined) this.#insert(start, call(this.#appended, bulk));
+        if (bulk === "copy" || bulk === "fill") this.#copied = code.at;
         this.#distance += SLOW_DISTANCE;
         break;
       }
@@ -135,40 +124,3 @@ export class FunctionRewriter {
 
 const weightOf = (opcode: number): number =>
   opcode === OP.tableGet || opcode === OP.tableSet || opcode === OP.refFunc ? SLOW_DISTANCE : 1;
-
-const call = (appended: Appended, name: keyof typeof APPENDED): number[] => [
-  OP.call,
-  ...leb(appended.function + APPENDED[name]),
-];
-
-/** `fuel -= amount; if (fuel < 0) refuel()` */
-function check(appended: Appended, amount: readonly number[]): number[] {
-  const fuel = leb(appended.global);
-  // biome-ignore format: one statement on each line
-  return [
-    OP.globalGet, ...fuel, ...amount, OP.i32Sub, OP.globalSet, ...fuel,
-    OP.globalGet, ...fuel, OP.i32Const, 0, OP.i32LtS,
-    OP.if, EMPTY_BLOCK, ...call(appended, "refuel"), OP.end,
-  ];
-}
-
-/** The first appended type maps an i32 to an i32. The second has no parameter and no result. */
-export function appendedFunctions(appended: Appended): { type: number; code: number[] }[] {
-  const { type, table, global } = appended;
-  const host = (index: number) => [
-    OP.i32Const,
-    index,
-    OP.callIndirect,
-    ...leb(type),
-    ...leb(table),
-  ];
-  const argument = [OP.localGet, 0];
-  const refuel = [OP.globalGet, ...leb(global), ...host(HOST_FUNCTIONS.refuel)];
-  return [
-    { type: type + 1, code: [...refuel, OP.globalSet, ...leb(global)] },
-    { type, code: [...argument, ...host(HOST_FUNCTIONS.grow)] },
-    { type, code: [...check(appended, [...argument, OP.i32Const, 2, OP.i32ShrU]), ...argument] },
-    // A length that overflows here is out of bounds, so the operation traps.
-    { type, code: [...check(appended, [...argument, OP.i32Const, 5, OP.i32Shl]), ...argument] },
-  ];
-}

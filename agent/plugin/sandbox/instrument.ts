@@ -1,11 +1,12 @@
 // Rewrites a module so that the host controls its CPU time and memory (ADR 115). The engine must
 // have validated the original: valid code cannot address the global, table and functions appended here.
+
+import { APPENDED_TYPES, type Appended, appendedFunctions } from "./appended.ts";
 import {
   encodeName,
   FUNCREF,
   FUNCTION_TYPE,
   I32,
-  I32_TO_I32,
   KIND,
   leb,
   PREAMBLE,
@@ -16,7 +17,7 @@ import {
   unsupported,
   Writer,
 } from "./binary.ts";
-import { type Appended, appendedFunctions, FunctionRewriter } from "./fuel.ts";
+import { FunctionRewriter } from "./fuel.ts";
 import { OP } from "./opcodes.ts";
 
 export const PAGE_BYTES = 65_536;
@@ -166,7 +167,7 @@ function additionsOf(sections: Sections, appended: Appended): Record<number, num
   const functions = appendedFunctions(appended);
   const start = sections.get(SECTION.start);
   return {
-    [SECTION.type]: [I32_TO_I32, [FUNCTION_TYPE, 0, 0]],
+    [SECTION.type]: APPENDED_TYPES,
     [SECTION.function]: functions.map(({ type }) => leb(type)),
     [SECTION.table]: [fixedTable(FUNCREF, 2)],
     [SECTION.global]: [[I32, 1, OP.i32Const, 0, OP.end]],

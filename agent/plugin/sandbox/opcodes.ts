@@ -18,6 +18,7 @@ export const OP = {
   returnCallIndirect: 0x13,
   typedSelect: 0x1c,
   localGet: 0x20,
+  localSet: 0x21,
   globalGet: 0x23,
   globalSet: 0x24,
   tableGet: 0x25,
@@ -27,6 +28,8 @@ export const OP = {
   f32Const: 0x43,
   f64Const: 0x44,
   i32LtS: 0x48,
+  i32GtU: 0x4b,
+  i32Add: 0x6a,
   i32Sub: 0x6b,
   i32Shl: 0x74,
   i32ShrU: 0x76,
@@ -35,6 +38,9 @@ export const OP = {
   miscPrefix: 0xfc,
   simdPrefix: 0xfd,
 } as const;
+
+/** After OP.miscPrefix. */
+export const MEMORY_OP = { init: 8, copy: 10, fill: 11 } as const;
 
 export const EMPTY_BLOCK = 0x40;
 
@@ -76,14 +82,16 @@ export function skipBlockType(code: Reader): void {
 /** By sub-opcode: eight conversions, then memory.init to table.fill. */
 const MISC_NUMBERS = [0, 0, 0, 0, 0, 0, 0, 0, 2, 1, 2, 1, 2, 1, 2, 1, 1, 1];
 
-/** Skips an instruction after OP.miscPrefix. For a bulk operation, returns the unit of its length. */
-export function skipMisc(code: Reader): "bytes" | "elements" | undefined {
+/** Skips an instruction after OP.miscPrefix. Returns the kind of a bulk operation. */
+export function skipMisc(code: Reader): "init" | "copy" | "fill" | "table" | undefined {
   const opcode = code.number();
   const count = MISC_NUMBERS[opcode];
   if (count === undefined) throw unsupported(`an unknown instruction (opcode 0xfc ${opcode})`);
   for (let i = 0; i < count; i++) code.number();
-  if (opcode === 8 || opcode === 10 || opcode === 11) return "bytes";
-  return opcode === 12 || opcode === 14 || opcode === 17 ? "elements" : undefined;
+  if (opcode === MEMORY_OP.init) return "init";
+  if (opcode === MEMORY_OP.copy) return "copy";
+  if (opcode === MEMORY_OP.fill) return "fill";
+  return opcode === 12 || opcode === 14 || opcode === 17 ? "table" : undefined;
 }
 
 function skipMemoryArgument(code: Reader): void {

@@ -55,6 +55,10 @@ export class WasmStream extends VmStream implements HttpContext {
     return this.#flow(direction).state !== "done";
   }
 
+  needsVm(): boolean {
+    return this.wants("request") || this.wants("response");
+  }
+
   hasBody(direction: Direction): boolean {
     return this.#flow(direction).hasBody;
   }

@@ -26,6 +26,7 @@ unsupported(string, "string.", "dump")
 unsupported(os, "os.", "execute exit getenv remove rename setlocale tmpname")
 
 function os.clock() return tonumber(uptime()) / 1000 end
+function coroutine.isyieldable() return not select(2, coroutine.running()) end
 function gcinfo() return math.floor(collectgarbage("count")) end
 function table.getn(list) return #list end
 

@@ -24,9 +24,16 @@ static unsigned random_seed(void) {
   return seed;
 }
 
+// Unwinding skips the epilogues that restore the stack pointer. This function's frame restores it.
+__attribute__((noinline)) static void try_call(void *function, void *state, void *data) {
+  volatile int frame = 0;
+  host_try(function, state, data);
+  frame = 1;
+}
+
 // A script error lets the request continue, so a lack of memory must be a trap instead.
 #define LUAI_THROW(L, jump) ((jump)->status == LUA_ERRMEM ? host_out_of_memory() : host_throw())
-#define LUAI_TRY(L, jump, body) host_try(f, L, ud);
+#define LUAI_TRY(L, jump, body) try_call(f, L, ud);
 #define luai_jmpbuf int
 #define luai_makeseed random_seed
 #define LUA_COMPAT_ALL

@@ -121,7 +121,9 @@ function dynamic_metadata:set(filter, key, value) set_metadata(self, pack({ text
 -- Envoy's own filters fill these. An empty result could make a script skip its check of a token.
 local envoy_metadata = unsupported({}, "the dynamic metadata of ", "envoy.filters.http.jwt_authn istio_authn")
 function dynamic_metadata:get(filter)
-  return all_metadata()[filter] or envoy_metadata[filter] and envoy_metadata[filter]()
+  local values = all_metadata()[filter]
+  if values then return values end
+  if envoy_metadata[filter] then envoy_metadata[filter]() end
 end
 
 local property = bind("property", 0, 1)

@@ -4,6 +4,7 @@ use proxy_wasm::types::*;
 use std::hint::black_box;
 
 proxy_wasm::main! {{
+    proxy_wasm::set_log_level(LogLevel::Info); // also makes the SDK log panics
     proxy_wasm::set_http_context(|_, _| Box::new(Faults::default()));
 }}
 

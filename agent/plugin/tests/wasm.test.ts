@@ -1,0 +1,101 @@
+// The proxy-wasm ABI, with modules in text form. test/e2e/programs/rust-plugins.test.ts uses the SDK.
+import { expect, test } from "bun:test";
+import { Exchange, Harness, prepared, WASM_CODE } from "../../../test/support/plugins/harness.ts";
+import {
+  assemble,
+  call,
+  headersModule,
+  hostCall,
+  onHeaders,
+  pluginModule,
+} from "../../../test/support/plugins/wat.ts";
+import { checkPlugin } from "../check.ts";
+
+/** Traps unless the expression has this value. */
+const expecting = (value: number, expression: string): string =>
+  `(if (i32.ne ${expression} (i32.const ${value})) (then unreachable))`;
+const wasi = (name: string, count: number): string =>
+  hostCall(name, count).replace('"env" "proxy_', '"wasi_snapshot_preview1" "');
+
+test("a module changes headers and sends a local reply", async () => {
+  const plugin = await new Harness().wasm(await headersModule(), { configuration: "é" });
+  expect(new Exchange(plugin).request.header("x-plugin")).toBe("\xc3\xa9");
+  expect(new Exchange(plugin, { "x-deny": "" }).reply).toMatchObject({
+    status: 403,
+    body: "denied",
+  });
+});
+
+test("an unsupported function returns Unimplemented, and is logged once", async () => {
+  const harness = new Harness();
+  const bytes = await pluginModule(
+    hostCall("grpc_cancel", 1) + onHeaders(expecting(12, call("grpc_cancel", 1)).repeat(2)),
+  );
+  expect(new Exchange(await harness.wasm(bytes)).failure).toBeUndefined();
+  expect(harness.logs.map((line) => line["name"])).toEqual(["proxy_grpc_cancel"]);
+});
+
+test("WASI gives a module only its configured environment, and logs its output", async () => {
+  const harness = new Harness();
+  const bytes =
+    await pluginModule(`${wasi("environ_get", 2)} ${wasi("environ_sizes_get", 2)} ${wasi("fd_write", 4)}
+    ${onHeaders(expecting(0, call("environ_sizes_get", 8, 4)) + expecting(0, call("environ_get", 0, 64)) + expecting(0, call("fd_write", 1, 0, 1, 8)) + expecting(8, call("fd_write", 3, 0, 1, 8)))}`);
+  expect(new Exchange(await harness.wasm(bytes, { env: { A: "b" } })).failure).toBeUndefined();
+  expect(harness.logs.map((line) => line["text"])).toEqual(["A=b\0"]);
+});
+
+test("a malformed header map is a bad argument", async () => {
+  const set = (at: number) => expecting(2, call("set_header_map_pairs", 0, at, 16));
+  const data = String.raw`(data (i32.const 0) "\ff\ff\ff\ff\01\00\00\00\ff\ff\ff\ff")`;
+  const bytes = await pluginModule(
+    hostCall("set_header_map_pairs", 3) + data + onHeaders(set(0) + set(4)),
+  );
+  expect(new Exchange(await new Harness().wasm(bytes)).failure).toBeUndefined();
+});
+
+test("continuing a stream within its callback overrides the pause", async () => {
+  const bytes = await pluginModule(
+    hostCall("continue_stream", 1) + onHeaders(`(return (i32.eqz ${call("continue_stream", 0)}))`),
+  );
+  expect(new Exchange(await new Harness().wasm(bytes)).request.action).toBe("continue");
+});
+
+test("bytes added to a body count as the plug-in's memory until they pass on", async () => {
+  const harness = new Harness();
+  const bytes = await pluginModule(`${hostCall("set_buffer_bytes", 5)}
+    (func (export "proxy_on_request_body") (param i32 i32 i32) (result i32)
+      (drop ${call("set_buffer_bytes", 0, -1, 0, 0, 1_000)}) (i32.eqz (local.get 2)))`);
+  const exchange = new Exchange(await harness.wasm(bytes), {}, false);
+  const used = () => harness.runtime.usage("shop/test").memoryBytes;
+  const before = used();
+  exchange.sendBody("request", "a", false).sendBody("request", "b", false);
+  expect(used() - before).toBe(2_000);
+  expect(exchange.sendBody("request", "c").request.passed).toHaveLength(3_003);
+  expect(used()).toBe(before);
+});
+
+test("a module's metric names are bounded", async () => {
+  const harness = new Harness();
+  const calls = Array.from({ length: 150 }, (_, length) =>
+    expecting(0, call("define_metric", 0, 16, length, 0)),
+  );
+  new Exchange(
+    await harness.wasm(
+      await pluginModule(hostCall("define_metric", 4) + onHeaders(calls.join(""))),
+    ),
+  ).close();
+  expect([...harness.metrics.keys()].filter((key) => key.includes("custom"))).toHaveLength(101);
+});
+
+test("checkPlugin() names the reason why a module cannot start", async () => {
+  const check = async (bytes: Promise<Uint8Array>, configuration = "") =>
+    checkPlugin({ ...WASM_CODE, configuration }, await prepared(await bytes), new Harness().deps)
+      ?.message;
+  expect(await check(headersModule())).toBeUndefined();
+  expect(await check(headersModule(), "!")).toContain("rejected its configuration");
+  expect(await check(assemble("(module (memory 1))"))).toContain("proxy_abi_version_0_2_1");
+  expect(await check(assemble("(module (memory 2000))"))).toContain("memory limit");
+  expect(await check(pluginModule(`(import "env" "constructor" (func))`))).toContain(
+    "imports env.constructor",
+  );
+});
