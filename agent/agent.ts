@@ -4,6 +4,7 @@
 // Startup order: load keys and the last good snapshot from disk, start serving, apply the redirect,
 // and only then connect to the config server. The first three steps work without any server.
 
+import { LazyPlugins } from "./control/plugins/lazy-plugins.ts";
 import { availableParallelism } from "node:os";
 import { SeededRandom } from "./base/clock.ts";
 import { Lazy } from "./base/lazy.ts";
@@ -112,6 +113,12 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     drop: (name) => threads.lookUp([], [name]),
     publish: (resolved) => threads.publishNames(resolved),
   });
+  const plugins = new LazyPlugins({
+    ...common,
+    client: () => control()?.client,
+    isSnapshotStored: () => control()?.applier.unstoredFrom === undefined,
+    republish: (snapshot) => threads.setSnapshot(snapshot),
+  });
   const issuerKeys = new JwksRefresher({
     ...common,
     store: issuerKeyStore(files),
@@ -124,6 +131,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   });
   const threads: DataThreads = new DataThreads({
     ...common,
+    plugins,
     names,
     issuerKeys,
     spawn: (events) => startThread<FromThread, ToThread>(events),
@@ -203,6 +211,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     subsystems,
     control,
     threads,
+plugins,
     host,
     upgrade,
     metrics,

@@ -25,6 +25,8 @@ export interface ServerOptions {
   readonly isNewEpoch?: boolean;
   readonly certificateLifetimeMs?: number;
   readonly returnGraceMs?: number;
+  /** Directory of file:// modules and of pull secrets. Absent: both are rejected. */
+  readonly pluginDir?: string | undefined;
   /** Backend that stores the mesh's state and services. Default: embedded. */
   readonly registry?: "embedded" | "consul";
   readonly consulAddress?: string;
@@ -102,6 +104,7 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
     (await import("./store/open-consul.ts")).openConsulClient(consul).close();
   return {
     stateDir: options.stateDir,
+    pluginDir: options.pluginDir,
     listen,
     advertise,
     trustDomain,

@@ -1,6 +1,8 @@
 // Wires up the config server: store, CA, mesh state, push hub, and the HTTP API and agent sessions
 // on one port. Contains no policy.
 
+import { ModuleLibrary, STORED_BYTES_MAX } from "./plugins/module-library.ts";
+import type { AdmissionRequest } from "./plugins/admission.ts";
 import { randomBytes } from "node:crypto";
 import { chmodSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -109,6 +111,8 @@ export interface RegistryConfig {
    * only under a newer epoch.
    */
   readonly isNewEpoch?: boolean;
+  /** Directory of file:// modules and of pull secrets. Absent: both are rejected. */
+  readonly pluginDir?: string | undefined;
   /** The Consul that stores the mesh's state. Default: SQLite in the state directory. */
   readonly consul?: ConsulAccess;
   /** Discovery sources to watch. A Consul that stores the state is always watched. */
@@ -235,7 +239,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         return (isListed ? await catalogLink?.seenByOthers() : undefined) ?? new Set();
       },
     });
-    const mesh = new Mesh({ settings }, { ...deps, store, catalog, hub, meshSessions, vault });
+    const library = new ModuleLibrary({ bytesMax: STORED_BYTES_MAX }, { ...deps, store });
+ const admitPlugins = pluginAdmission(config, library);
+    const mesh = new Mesh({ settings }, { ...deps, store, catalog, hub, meshSessions, vault, admitPlugins });
     await mesh.open();
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
     const steps = new AdoptController({ hub, meshSessions, mesh, store, clock, timers, log });
@@ -324,6 +330,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       limits,
       ...adoption,
       secrets,
+library,
       orders,
       userSessions,
       logins,
@@ -481,6 +488,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       close: async () => {
         void localAccess.close();
         orders.stop();
+library.stop();
         renewal.cancel();
         live.close();
         recordings.stop();
@@ -510,6 +518,14 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     throw cause;
   }
 }
+
+/** The sandbox and the OCI client are loaded for the first plug-in. */
+const pluginAdmission = ({ pluginDir }: RegistryConfig, library: ModuleLibrary) => async (request: AdmissionRequest) => {
+  const { PluginAdmission } = await import("./plugins/admission.ts");
+  const { fetchModule } = await import("./plugins/fetch-module.ts");
+  const { startOnce } = await import("../agent/thread/plugins/sandbox-start.ts");
+  return new PluginAdmission(request, { library, start: startOnce, fetch: (source) => fetchModule(source, pluginDir) }).run();
+};
 
 function rotateGossipKeys(issuer: Issuer, hub: Hub, { clock, timers }: RegistryDeps): Timer {
   const check = (): Timer => {

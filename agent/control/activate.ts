@@ -1,5 +1,6 @@
-// Activates a compiled snapshot in this order: keys, data threads, firewall rules. No rule then
+// Activates a compiled snapshot in this order: modules, keys, data threads, firewall rules. No rule then
 // points to a closed listener, and no listener lacks its key.
+import type { LazyPlugins } from "./plugins/lazy-plugins.ts";
 import type { Log } from "../base/log.ts";
 import { FIRST_RULES_SLOT, type Slots } from "../base/slots.ts";
 import type { MemoryTrimmer } from "../os/sys/memory.ts";
@@ -16,6 +17,7 @@ import type { UpgradeCoordinator } from "./upgrade/coordinator.ts";
 export interface ActivatorDeps {
   readonly subsystems: Subsystems;
   readonly threads: DataThreads;
+  readonly plugins: LazyPlugins;
   readonly threadCount: ThreadCount;
   readonly host: Pick<HostComponents, "redirect" | "portConflicts">;
   readonly upgrade: UpgradeCoordinator;
@@ -83,6 +85,8 @@ export class SnapshotActivator {
     const { epoch, version, workloads, services, endpoints } = snapshot;
     this.#scheduleTrim(snapshot);
     upgrade.generations.older.publish();
+    const modules = this.#deps.plugins.loadModules(snapshot);
+ if (modules !== undefined) await modules;
     if (upgrade.isReplaced) return this.#publish(snapshot);
     await this.#waiters.until(KEYS_WAIT_MS, () =>
       workloads.every((one) => this.#keyedIdentities.has(one.identity)),

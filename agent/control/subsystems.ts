@@ -1,6 +1,7 @@
 // The list of the agent's subsystems, and the part of each in a snapshot, an upgrade and a stop.
 // A subsystem comes after those that it uses. A pause and a stop run through the list in reverse.
 
+import type { LazyPlugins } from "./plugins/lazy-plugins.ts";
 import type { AgentWarning } from "../api/session/admin.ts";
 import type { StateFiles } from "../io/state-files.ts";
 import type { Notifier } from "../os/process/sd-notify.ts";
@@ -30,6 +31,7 @@ export interface Components {
   readonly threads: DataThreads;
   /** Undefined while the agent starts. */
   control(): Control | undefined;
+  readonly plugins: LazyPlugins;
   readonly names: DnsCache;
   readonly issuerKeys: JwksRefresher;
   readonly metrics: MetricsExport;
@@ -106,6 +108,7 @@ export function subsystemsOf(components: Components): Subsystem[] {
       shrink: () => taskNetworks.stop(),
       stop: () => taskNetworks.stop(),
     },
+    { stop: () => components.plugins.value?.stop(), warnings: () => components.plugins.value?.warnings ?? [] },
     { apply: (snapshot) => names.update(snapshot) },
     {
       apply: (snapshot) => issuerKeys.update(snapshot),

@@ -34,6 +34,10 @@ export const matchesListener = (
   port: number,
 ): boolean => match.some((one) => one.listener === listener && (one.ports?.includes(port) ?? true));
 
+/** All scripts share the module of the Lua interpreter. */
+export const LUA_MODULE = "lua";
+export const moduleKey = (code: PluginConfig["code"]): string => code.is === "lua" ? LUA_MODULE : code.sha256;
+
 export interface LuaCode {
   readonly is: "lua";
   readonly source: string;

@@ -1,6 +1,8 @@
 // Entry point of a data thread. Wires its event loop, arena, listeners and TLS contexts. Contains no
 // policy logic. messages.ts dispatches the messages from the main thread.
 
+import { ThreadModules } from "./plugins/thread-modules.ts";
+import { plugins } from "../proxy/filters/chain.ts";
 import type { PublicKey } from "../api/security/jwks.ts";
 import {
   MESH_ALPN_DATAGRAMS,
@@ -323,6 +325,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const assembly = new SnapshotAssembly();
   const serve = (snapshot: Snapshot): void => {
     loop.events = Number.POSITIVE_INFINITY; // triggers a collection: the previous snapshot is garbage now
+    modules.update(snapshot);
     plane.swap(snapshot);
     telemetry.update(snapshot);
     if (plane.isReplaced) return; // its listeners belong to the successor
@@ -339,7 +342,10 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     );
   };
   const logExports = () => telemetry.logExports();
-  const filterLoaders: readonly FilterLoader[] = [];
+  const modules = new ThreadModules();
+  const filterLoaders: readonly FilterLoader[] = [
+[plugins, async () => (await import("./plugins/start-plugins.ts")).startPlugins(plane, modules, send)],
+];
   const loadAndServe = (snapshot: Snapshot): void => {
     const next = (): void =>
       logs.update(snapshot, logExports, () => {

@@ -12,6 +12,7 @@ export interface ServerOptions {
   readonly isNewEpoch?: boolean;
   readonly certificateLifetimeMs?: number;
   readonly returnGraceMs?: number;
+  readonly pluginDir?: string;
   readonly registry?: "embedded" | "consul";
   readonly consulAddress?: string;
   readonly consulTokenFile?: string;

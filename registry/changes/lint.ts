@@ -1,6 +1,7 @@
 // Lints valid resources for probable mistakes. For example, a policy that selects no Workload has
 // no effect, usually because of a typo.
 
+import { pluginCodesOf } from "../../agent/api/extensions/plugin-resources.ts";
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { isKindWith, kindOf } from "../../agent/api/kinds.ts";
 import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
@@ -42,9 +43,18 @@ export function lint(
       ...lintGatewayBindings(one, all),
       ...lintListeners(one, workloads),
       ...memberless(one, workloads),
+...avoidablePlugin(one),
     );
   }
   return found;
+}
+
+/** A mesh-wide plug-in often enforces a rule on other teams, who control their Workloads' labels. */
+function avoidablePlugin(document: ResourceDocument): Problem[] {
+  if (document.metadata.namespace !== ROOT_NAMESPACE || pluginCodesOf(document).length === 0) return [];
+  const [path, wanted] = selectorOf(document);
+  const reason = "selects labels that namespace writers can change: to enforce the plug-in on their Workloads, remove the selector";
+  return Object.keys(wanted).length === 0 ? [] : [{ document: titleOf(document), path, reason, severity: "warning" }];
 }
 
 /** By kind: the consequence when a selector matches no Workload. */

@@ -2,6 +2,7 @@
 // one at a time on each server, and commit by compare-and-set against other servers. So agents
 // receive only state that the store has acknowledged.
 
+import { admitPlugins, type PluginDeps } from "./admit-plugins.ts";
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { AppliedResource, ApplyResponse } from "../../agent/api/operator/operator-api.ts";
 import { canonicalJson, readRollout, refOf, titleOf } from "../../agent/api/resource.ts";
@@ -31,7 +32,6 @@ import type {
   JoinVerdict,
   MeshState,
   ResourceKey,
-  Store,
   StoredResource,
   TokenRecord,
   TokenUse,
@@ -83,6 +83,8 @@ export interface ApplyRequest {
   /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
   readonly check?: EditCheck | undefined;
   readonly isByWriter?: boolean;
+  /** Only then does the server fetch modules and start plug-ins. */
+  readonly isByAdmin?: boolean;
   /** Absent: the request may cause any amount of work. */
   readonly workLimit?: WorkLimit | undefined;
   /**
@@ -107,8 +109,7 @@ interface Change extends Partial<DiscoveredChange> {
   readonly isUnaudited?: boolean;
 }
 
-export interface MeshDeps {
-  readonly store: Store;
+export interface MeshDeps extends PluginDeps {
   readonly catalog: Catalog;
   readonly hub: Hub;
   /** Absent: there is no other server. */
@@ -162,12 +163,15 @@ export class Mesh {
   async apply(request: ApplyRequest): Promise<Result<ApplyResponse, Refusal>> {
     const checked = await checkDocuments(request.documents, request.workLimit);
     const { problems } = checked;
-    const documents = request.ignoresProviderHeaders
+    const written = request.ignoresProviderHeaders
       ? checked.documents.map(withoutProviderHeaders)
       : checked.documents;
     if (problems.some(({ severity }) => severity === "error")) {
       return err({ code: "invalid_resource", problems });
     }
+    const admitted = await admitPlugins(written, request, this.#deps);
+    if (!admitted.ok) return err({ code: "invalid_resource", problems: [...problems, ...admitted.error] });
+    const documents = admitted.value;
     const remote = await this.#deps.meshSessions?.remoteCapabilities();
     return this.#serial.run(() =>
       this.#change(request, (state) => {
@@ -219,7 +223,7 @@ export class Mesh {
    */
   async validate(
     documents: readonly unknown[],
-    options: Pick<ApplyRequest, "ignoresProviderHeaders" | "workLimit"> = {},
+    options: Pick<ApplyRequest, "ignoresProviderHeaders" | "workLimit" | "isByAdmin"> = {},
   ): Promise<readonly Problem[]> {
     const checked = await this.apply({ ...options, documents, user: "", isDryRun: true });
     return checked.ok ? checked.value.warnings : checked.error.problems;

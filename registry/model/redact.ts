@@ -1,5 +1,6 @@
 // Redacts resource values that often hold secrets, for the audit log and the dashboard.
 
+import { MODULE_DIGESTS } from "../../agent/api/extensions/module-source.ts";
 import { isMapping } from "../../agent/api/schema/document.ts";
 import { DRY_RUN } from "../../agent/api/schema/policy-values.ts";
 import type { ExplainStep } from "../../agent/api/session/explain.ts";
@@ -67,7 +68,7 @@ export function withoutSecrets(
   if (!isMapping(value)) return value;
   return Object.fromEntries(
     Object.entries(value).map(([name, inner]) => {
-      const hides = name !== DRY_RUN && (isHidden || isSecret(name, value));
+      const hides = name !== DRY_RUN && name !== MODULE_DIGESTS && (isHidden || isSecret(name, value));
       const old = isMapping(earlier) ? earlier[name] : undefined;
       return [name, withoutSecrets(inner, old, hides, isRegex(name, value))];
     }),

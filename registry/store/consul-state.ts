@@ -445,7 +445,7 @@ function partsNotIn(pages: Head["pages"], others: Head["pages"]): string[] {
  * Converts a ConsulFailure to StoreUnavailable, adding its consequence for the caller and retaining
  * the hint.
  */
-async function withStoreErrors<T>(work: Promise<T>, meaning: string): Promise<T> {
+export async function withStoreErrors<T>(work: Promise<T>, meaning: string): Promise<T> {
   try {
     return await work;
   } catch (cause) {

@@ -2,6 +2,8 @@
 // server. Reads come from an in-memory replica. Writes use compare-and-set, so a write computed
 // from a stale state fails instead of overwriting. While Consul is unavailable, reads return the
 // last known state and writes are rejected.
+import type { ModuleStore } from "./modules/module-store.ts";
+import { consulModules } from "./modules/consul-modules.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { ConsulExchange } from "./consul-exchange.ts";
 import type { RowChange } from "./consul-pages.ts";
@@ -32,11 +34,13 @@ import type {
 } from "./store.ts";
 
 export class ConsulStore implements Store {
+  readonly modules: ModuleStore;
   readonly #state: ConsulState;
   readonly #exchanges: Readonly<Record<ExchangeTopic, ConsulExchange>>;
 
-  private constructor(state: ConsulState, exchangeOf: (topic: ExchangeTopic) => ConsulExchange) {
+  private constructor(state: ConsulState, modules: ModuleStore, exchangeOf: (topic: ExchangeTopic) => ConsulExchange) {
     this.#state = state;
+this.modules = modules;
     this.#exchanges = { rollouts: exchangeOf("rollouts"), servers: exchangeOf("servers") };
   }
 
@@ -49,6 +53,7 @@ export class ConsulStore implements Store {
     const sealer = new Sealer(config.sealKey);
     return new ConsulStore(
       state,
+consulModules(config.prefix, deps.consul),
       (topic) => new ConsulExchange(config.prefix, topic, { ...deps, sealer }),
     );
   }

@@ -1,6 +1,7 @@
 // Migrates a mesh atomically from the embedded store to Consul: hosts, resources, operators,
 // tokens, virtual IPs and the audit log. Epoch and version are preserved, so agents continue from
 // the version that they have.
+import { copyModules } from "./modules/module-store.ts";
 import { existsSync } from "node:fs";
 import { auditLine } from "./audit-line.ts";
 import type { AdoptedEntry, AuditEntry } from "./consul-audit.ts";
@@ -45,7 +46,8 @@ export async function migrateToConsul(
       deps,
     );
     const { resources, hosts, version } = await consul.state();
-    await consul.close();
+    // A second run completes an interrupted copy.
+    await copyModules(embedded.modules, consul.modules).finally(() => consul.close());
     if (hasMoved) return { version, resources: resources.length, hosts: hosts.length };
     throw errorWithHint(
       `Consul at ${url} already holds this mesh, at version ${version}: nothing was moved`,

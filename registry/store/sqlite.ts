@@ -1,6 +1,8 @@
 // The embedded Store: one SQLite file in WAL mode with synchronous=FULL, so a commit is on disk
 // when it returns. EXCLUSIVE locking makes a second server fail at startup instead of diverging
 // later. node:sqlite is available in both Bun and Deno.
+import type { ModuleStore } from "./modules/module-store.ts";
+import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
 import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlite";
 import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
 import { assert } from "../../agent/base/assert.ts";
@@ -44,7 +46,7 @@ import {
  * class (audit-classes.ts).
  */
 export const AUDIT_RECORDS_MAX = 10_000;
-const SCHEMA_VERSION = 5;
+const SCHEMA_VERSION = 6;
 
 /** The table `audit` has the latest lines of all kinds. These have a copy of one class each. */
 const CLASS_TABLES = AUDIT_CLASSES.map((one) => `${one}_audit`);
@@ -67,6 +69,7 @@ create table undo_edits (version integer primary key, sealed text not null) stri
 create table discovered (name text primary key, record text not null) strict, without rowid;
 create table task (name text primary key, record text not null) strict, without rowid;
 create table secret (name text primary key, sealed text not null) strict, without rowid;
+${MODULE_TABLE}
 -- Each join counts its group's members.
 create index host_group on host (json_extract(record, '$.group.name'));
 `;
@@ -143,6 +146,10 @@ export class SqliteStore implements Store {
       }
     });
   }
+
+  get modules(): ModuleStore {
+ return sqliteModules(this.#db, (run) => this.#transaction(run));
+}
 
   position(): Promise<Position> {
     return Promise.resolve(this.#position());

@@ -3,6 +3,7 @@
 // names the version that it was computed from. So servers that share a store never lose each
 // other's changes: on `conflict`, reread and recompute.
 
+import type { ModuleStore } from "./modules/module-store.ts";
 import { groupOf } from "../../agent/api/kinds.ts";
 import type { AuditFilter, AuditRecord } from "../../agent/api/operator/audit.ts";
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
@@ -318,6 +319,7 @@ export type ExchangeTopic = "rollouts" | "servers";
 
 /** Writes, and reads of data that is not in memory, reject with StoreUnavailable. */
 export interface Store {
+  readonly modules: ModuleStore;
   position(): Promise<Position>;
   /** Like position(), but first updates this server's replica. Rejects after a rollback. */
   confirmedPosition(): Promise<Position>;

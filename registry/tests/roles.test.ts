@@ -78,6 +78,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "POST /v1/addresses": "host",
   "POST /v1/readiness": "host",
   "POST /v1/issuer-keys": "host",
+  "POST /v1/plugin-module": "host",
 };
 
 let mesh: ReportingMesh;

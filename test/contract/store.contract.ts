@@ -2,7 +2,7 @@
 // creates an empty store.
 
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { createHash } from "node:crypto";
+import { createHash, randomBytes } from "node:crypto";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { err, ok } from "../../agent/base/result.ts";
 import { auditLine } from "../../registry/store/audit-line.ts";
@@ -77,6 +77,17 @@ export async function expectBoundOfKeptEdits(full: Store): Promise<void> {
 export function storeContract(make: () => Promise<Store>): void {
   beforeEach(async () => {
     store = await make();
+  });
+  test("a module of several parts is stored, replaced and removed without a new version", async () => {
+    const { modules } = store;
+    const [name, bytes] = ["a".repeat(64), randomBytes(800_000)];
+    await modules.write(name, bytes.subarray(0, 9), 1_000);
+    await modules.write(name, bytes, 2_000.5);
+    expect(await modules.list()).toEqual([{ sha256: name, size: 800_000, storedAtMs: 2_000 }]);
+    expect(bytes.equals((await modules.read(name)) ?? Buffer.of())).toBe(true);
+    await modules.remove(name);
+    expect([await modules.list(), await modules.read(name)]).toEqual([[], undefined]);
+    expect((await store.position()).version).toBe(0);
   });
   afterEach(async () => {
     await store.close();

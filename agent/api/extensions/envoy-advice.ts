@@ -27,7 +27,8 @@ const FILTERS: readonly Advice[] = [
     /extauthz/,
     "write an AuthorizationPolicy with `action: CUSTOM`, and its provider in the MeshConfig",
   ],
-  [/localratelimit|http\.ratelimit|envoy\.ratelimit/, "write a RateLimit"],
+  [/network\.(?:local)?ratelimit/, "a RateLimit counts no TCP connections. Write `maxConnections` in a DestinationRule"],
+  [/"ratelimits"|localratelimit|http\.ratelimit|envoy\.ratelimit/, "write a RateLimit"],
   [/jwtauthn/, "write a RequestAuthentication"],
   [/filters\.(?:http|network)\.rbac/, "write an AuthorizationPolicy"],
   [/headermutation/, HEADERS],
@@ -37,7 +38,7 @@ const FILTERS: readonly Advice[] = [
     /filters\.http\.buffer|envoy\.buffer/,
     "leave it out: agents stream bodies and do not limit their size",
   ],
-  [/filters\.listener\.proxyprotocol/, "write `proxyProtocol: true` in the gateway's Workload"],
+  [/listener\.proxyprotocol/, "write `proxyProtocol: true` in the gateway's Workload"],
 ];
 
 /** Advice by Envoy setting, normalised like FILTERS. Several entries can match one patch. */
@@ -60,7 +61,8 @@ const SETTINGS: readonly Advice[] = [
 ];
 
 /** The reason for which a patch is rejected, to follow its path. */
-export function rejectionOf(written: unknown, advice = adviceFor(written)): string {
+export function rejectionOf(written: unknown): string {
+const advice = adviceFor(written);
   const root = new ProtoMessage(written);
   const patch = root.message("patch");
   const value = patch.message("value");

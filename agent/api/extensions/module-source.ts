@@ -80,3 +80,13 @@ export const pinnedDigest = (annotations: Annotations, source: ModuleSource): st
   pinnedDigests(annotations).find((digest) =>
     annotations?.[MODULE_DIGESTS]?.split("\n").includes(digestLine(digest, source)),
   );
+
+/** An agent posts `{sha256, offset}` to this path, and receives a ModulePart. */
+export const MODULE_PATH = "/v1/plugin-module";
+export const MODULE_PART_BYTES = 1_048_576;
+
+export interface ModulePart {
+  /** Of the whole module, in bytes. */
+  readonly size: number;
+  readonly base64: string;
+}

@@ -1,4 +1,5 @@
 // Reads the plug-ins of a valid TrafficExtension, WasmPlugin or EnvoyFilter. It loads no schema.
+import { MODULE_DIGESTS, pinnedDigests } from "./module-source.ts";
 import { canonicalJson, specOf } from "../resource.ts";
 import type { ResourceDocument } from "../schema/document.ts";
 import { readPatches } from "./envoy-patches.ts";
@@ -13,6 +14,20 @@ export function pluginCodesOf(document: ResourceDocument): PluginCode[] {
   return readPatches(specOf(document, "EnvoyFilter").configPatches).patches.flatMap((patch) =>
     patch.is === "cluster" ? [] : (patch.code ?? []),
   );
+}
+
+const PLUGIN_KINDS = ["TrafficExtension", "WasmPlugin", "EnvoyFilter"];
+
+/** The SHA-256 of a stored resource's modules. The annotation has no effect on a kind that writers control. */
+export const pinnedModules = ({ kind, metadata }: ResourceDocument): string[] =>
+  PLUGIN_KINDS.includes(kind) ? pinnedDigests(metadata.annotations) : [];
+
+/** Sets the annotation MODULE_DIGESTS of a plug-in's resource, or removes it if `lines` is empty. */
+export function withModuleDigests(document: ResourceDocument, lines = ""): ResourceDocument {
+  if (!PLUGIN_KINDS.includes(document.kind)) return document;
+  const { annotations: { [MODULE_DIGESTS]: _, ...others } = {}, ...metadata } = document.metadata;
+  const annotations = lines === "" ? others : { ...others, [MODULE_DIGESTS]: lines };
+  return { ...document, metadata: Object.keys(annotations).length === 0 ? metadata : { ...metadata, annotations } };
 }
 
 export function extensionCode(spec: TrafficExtensionSpec | WasmSpec): PluginCode {

@@ -95,6 +95,7 @@ export interface AgentWarning {
     | "jwks_fetch_failed"
     | "metric_series_overflow"
     | "metrics_certificate_failed"
+    | "plugin_unavailable"
     | "snapshot_lost"
     | "state_write_failed";
   readonly message: string;

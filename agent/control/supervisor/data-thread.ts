@@ -1,5 +1,7 @@
 // The main thread's record of one data thread, and the dependencies of data-threads.ts.
 
+import type { PluginUnavailable, ThreadSnapshot } from "./thread-messages.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Clock, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { ThreadCalls } from "../../observe/logs/taps.ts";
@@ -45,6 +47,10 @@ export interface DataThreadsDeps {
     onLookupEvent(event: ResolutionEvent): void;
     readonly results: readonly ResolvedHost[];
     readonly wanted: readonly string[];
+  };
+  /** See agent/control/plugins/plugin-modules.ts. It has a value once a snapshot has had a plug-in. */
+  readonly plugins?: {
+    readonly value: { resolve(snapshot: Snapshot): ThreadSnapshot; onUnavailable(report: PluginUnavailable): void } | undefined;
   };
   /** Keys of JWT issuers: agent/control/identity/jwks-refresher.ts. */
   readonly issuerKeys: {

@@ -270,6 +270,9 @@ export class DataThreads {
       case "name_used":
         this.#deps.names.used(message.name);
         return;
+      case "plugin_unavailable":
+this.#deps.plugins?.value?.onUnavailable(message);
+return;
       case "host_lost":
         this.#deps.onHostLost(message.host);
         return;
@@ -351,7 +354,8 @@ export class DataThreads {
     this.#keys = keys;
     for (const thread of this.#threads) thread.handle.send({ type: "keys", keys });
   }
-  setSnapshot(snapshot: Snapshot): void {
+  setSnapshot(compiled: Snapshot): void {
+const snapshot = this.#deps.plugins?.value?.resolve(compiled) ?? compiled;
     this.#snapshot = snapshot;
     for (const thread of this.#threads) thread.feed.offer(snapshot);
   }

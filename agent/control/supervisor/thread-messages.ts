@@ -1,6 +1,8 @@
 // The messages between the main thread and a data thread, and a data thread's startup
 // configuration.
 
+import type { PreparedModule } from "../../plugin/sandbox/module.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 import type { RecordingQuery } from "../../api/session/recordings.ts";
 import type { Tap } from "../../api/session/taps.ts";
 import type { LogFields } from "../../base/log.ts";
@@ -111,6 +113,19 @@ export type ThreadNamesConfig = Pick<
   ThreadConfig,
   "hasIpv6" | "resolvers" | "fallbackResolvers" | "searchDomains"
 >;
+
+export interface ThreadSnapshot extends Snapshot {
+  /** The compiled modules of its plug-ins, by moduleKey(). Threads share the machine code. */
+  readonly pluginModules?: ReadonlyMap<string, PreparedModule>;
+}
+
+/** A request could not enter a plug-in. */
+export interface PluginUnavailable {
+  readonly type: "plugin_unavailable";
+  readonly name: string;
+  readonly revision: string;
+  readonly reason: string;
+}
 
 /** Faults that a test can inject. */
 export type ThreadFault = "throw" | "stall" | "toil";
@@ -240,6 +255,7 @@ export type FromThread =
     }
   | { readonly type: "series"; readonly series: SeriesAnnouncement }
   | { readonly type: "chunk_ack" }
+  | PluginUnavailable
   /**
    * The agent is over its connection limit, and this thread has no silent connection left to drop.
    * `shed` is forwarded to the others.

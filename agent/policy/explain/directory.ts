@@ -56,6 +56,8 @@ export interface KnownCaller {
   readonly address: string | undefined;
   /** The client's host. Undefined if unknown. */
   readonly host?: string | undefined;
+  /** Undefined if the query names no workload. Of several with one identity, the first. */
+  readonly workload?: KnownWorkload;
   readonly note?: string;
 }
 
@@ -143,7 +145,7 @@ function oneIdentity(
     const identities = [...new Set(workloads.map((one) => principalOf(one.identity) ?? ""))];
     return err(ambiguous(text, names.length > 1 ? names : identities));
   }
-  return ok({ identity, address: addressOf(directory, first), host: first.hosts[0] });
+  return ok({ identity, address: addressOf(directory, first), host: first.hosts[0], workload: first });
 }
 
 const addressOf = ({ hosts }: Directory, workload: KnownWorkload): string | undefined =>

@@ -1,6 +1,8 @@
 // Evaluates `meshctl explain --from A --to B`. Resolves the names to identities and ports, and
 // explains the call for each workload that it may reach.
 
+import { pluginNotes } from "./plugin-notes.ts";
+import type { KnownCaller } from "./directory.ts";
 import { claimPathOf, isHostHeader } from "../../api/schema/policy-values.ts";
 import type {
   ExplainError,
@@ -56,6 +58,7 @@ export function explainQuery(
   const { identity, address, note } = caller.value;
   const client: Caller = { identity, address: query.address ?? address ?? "" };
   const namedService = serviceNamedBy(client, target.value.service?.host);
+  const sender = compiledCaller(directory, caller.value);
   const results: ExplainResult[] = [];
   for (const candidate of candidates) {
     const found = inboundPort(candidate, target.value.service, port.value);
@@ -73,7 +76,14 @@ export function explainQuery(
       notRecorded: ALL_IS_KNOWN,
     };
     const { workload } = candidate.compiled;
-    results.push({ hosts: candidate.known.hosts, explanation: explain(workload, found, input) });
+    const explanation = explain(workload, found, input);
+    const call = { service: namedService, authority: input.request?.authority };
+    const notes = [
+      ...explanation.notes,
+      ...pluginNotes(sender, "outbound", { ...call, port: port.value }),
+      ...pluginNotes(workload, "inbound", { ...call, port: found.appPort }),
+    ];
+    results.push({ hosts: candidate.known.hosts, explanation: { ...explanation, notes } });
   }
   const { epoch, version } = directory;
   const more = target.value.workloads.length - RESULTS_MAX;
@@ -85,6 +95,9 @@ export function explainQuery(
   ];
   return ok({ epoch, version, results, notes });
 }
+
+const compiledCaller = (directory: Directory, { host, workload }: KnownCaller) =>
+ host === undefined || workload === undefined ? undefined : directory.compiled(host, workload)?.workload;
 
 /** The address at which mesh clients dial the workload. */
 const addressOf = ({ hosts }: Directory, { known }: Candidate): string | undefined =>

@@ -1,4 +1,5 @@
 // Implements `meshctl diff`: compares resource files with the stored resources.
+import { withModuleDigests } from "../../../agent/api/extensions/plugin-resources.ts";
 import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { lineDiff } from "../../../agent/base/format/line-diff.ts";
@@ -34,11 +35,11 @@ async function diff(cli: CommandContext, options: DiffOptions): Promise<void> {
   const { terminal } = cli;
   const { resources: wanted } = await readValidFiles(options.filename, terminal);
   const { resources } = await clientOf(cli, options).list({});
-  const stored = new Map(resources.map((doc) => [refOf(doc), undated(doc)]));
+  const stored = new Map(resources.map((doc) => [refOf(doc), undated(withModuleDigests(doc))]));
   const { red, green, bold } = await colours(terminal.isColour);
   const paint = (line: string): string =>
     line.startsWith("-") ? red(line) : line.startsWith("+") ? green(line) : line;
-  for (const doc of wanted) {
+  for (const doc of wanted.map((one) => withModuleDigests(one))) {
     const before = stored.get(refOf(doc));
     if (before !== undefined && canonicalJson(before) === canonicalJson(doc)) continue;
     cli.setExitCode(EXIT_FAILED);

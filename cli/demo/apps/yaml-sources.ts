@@ -7,6 +7,7 @@ import detailsByGatekeeper from "../examples/details-by-gatekeeper.yaml" with { 
 import detailsNeedAToken from "../examples/details-need-a-token.yaml" with { type: "text" };
 import fairShares from "../examples/fair-shares.yaml" with { type: "text" };
 import headerJason from "../examples/header-jason.yaml" with { type: "text" };
+import pluginMaintenance from "../examples/plugin-maintenance.yaml" with { type: "text" };
 import permissive from "../examples/permissive.yaml" with { type: "text" };
 import ratingsFail from "../examples/ratings-fail.yaml" with { type: "text" };
 import reviewsOnlyProductpage from "../examples/reviews-only-productpage.yaml" with {
@@ -22,6 +23,7 @@ export type ExampleName =
   | "details-need-a-token.yaml"
   | "fair-shares.yaml"
   | "header-jason.yaml"
+  | "plugin-maintenance.yaml"
   | "strict.yaml"
   | "permissive.yaml"
   | "ratings-fail.yaml"
@@ -35,6 +37,7 @@ export const YAML_SOURCES: { readonly [file in ExampleName]: string } = {
   "details-need-a-token.yaml": detailsNeedAToken,
   "fair-shares.yaml": fairShares,
   "header-jason.yaml": headerJason,
+  "plugin-maintenance.yaml": pluginMaintenance,
   "strict.yaml": strict,
   "permissive.yaml": permissive,
   "ratings-fail.yaml": ratingsFail,

@@ -1,6 +1,7 @@
 // Assembles the server's HTTP API. It has no sockets, files or clock of its own; registry.ts passes
 // in each request with its peer.
 
+import { type ModuleRoutesDeps, moduleRoutes } from "../modules/routes.ts";
 import { Hono } from "hono";
 import { matchedRoutes } from "hono/route";
 import { stackOf } from "../../../agent/base/errors.ts";
@@ -16,7 +17,7 @@ import { issuerKeyRoutes } from "./jwks.ts";
 import { loginRoutes } from "./login.ts";
 import { type OperatorRoutesDeps, operatorRoutes } from "./operators.ts";
 
-export type AppDeps = AgentRoutesDeps &
+export type AppDeps = AgentRoutesDeps & ModuleRoutesDeps &
   OperatorRoutesDeps & {
     readonly log: Log;
     /** Called after each response. `route` is the declared `METHOD /path`, or `none`. */
@@ -87,6 +88,7 @@ export function createApp(deps: AppDeps) {
     .route("/", agentRoutes(deps))
     .route("/", hostAdoptionRoutes(deps))
     .route("/", issuerKeyRoutes(deps))
+    .route("/", moduleRoutes(deps))
     .route("/", loginRoutes(deps))
     .route("/", operatorRoutes(deps));
 }

@@ -1,5 +1,6 @@
 // `npm start -- --check`: runs the demo unattended, and prints one line for each step.
 
+import { plugin } from "./plugin.ts";
 import colors from "picocolors";
 import { messageOf } from "../../../agent/base/errors.ts";
 import type { Demo, MakeDemo } from "../../../cli/demo/lab/demo.ts";
@@ -41,6 +42,7 @@ const STEPS: readonly Step[] = [
   fairShares,
   endUsers,
   extAuthz,
+  plugin,
   removal,
   onConsul,
 ];

@@ -15,6 +15,10 @@ argument_specs:
         type: list
         elements: str
         description: The inventory names of all config servers of this mesh. Defaults to the group mesh_server. Several servers need Consul.
+      mesh_server_plugin_files:
+        type: str
+        default: ""
+        description: A directory on the controller with Wasm modules and pull secrets. The role copies it to /etc/ironmesh/plugins, and adds the option plugin-dir.
       mesh_server_consul_token:
         type: str
         default: ""

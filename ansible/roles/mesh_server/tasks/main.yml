@@ -83,6 +83,18 @@
   changed_when: mesh_server_units is changed
   when: not ansible_check_mode
 
+# The server reads these files at each apply, so a change needs no restart.
+- name: Install the Wasm modules and pull secrets
+  ansible.builtin.copy:
+    src: "{{ mesh_server_plugin_files }}/"
+    dest: "{{ mesh_server_plugin_dir }}/"
+    owner: root
+    group: "{{ omit if ansible_check_mode else 'ironmesh-server' }}"
+    mode: "0640"
+    directory_mode: "0755"
+  when: mesh_server_plugin_files | length > 0
+  diff: false
+
 # In check mode the server's user may not exist yet.
 - name: Install the token for Consul
   ansible.builtin.copy:

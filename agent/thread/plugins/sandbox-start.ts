@@ -1,0 +1,37 @@
+// Wires the sandbox to the operating system, for data threads, the config server and the CLI.
+import type { Timers } from "../../base/clock.ts";
+import { type Log, SILENT_LOG } from "../../base/log.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import { systemClock, systemTimers } from "../../os/sys/clock.ts";
+import { SystemRandom } from "../../os/sys/system-random.ts";
+import { threadCpuMs } from "../../os/sys/thread-cpu.ts";
+import { checkPlugin } from "../../plugin/check.ts";
+import type { PluginDeps } from "../../plugin/deps.ts";
+import { type PreparedModule, prepareModule } from "../../plugin/sandbox/module.ts";
+import type { PluginConfig } from "../../policy/plugins.ts";
+
+/** The clock is the system's, because an event loop's clock stands still during a plug-in's call. */
+export const sandboxDeps = (timers: Timers, log: Log): PluginDeps => ({
+  clock: systemClock(),
+  threadCpuMs,
+  random: new SystemRandom(),
+  timers,
+  log,
+});
+
+/** Compiles the code and starts it once. `bytes` is the module of Wasm code. The error follows a field's path. */
+export async function startOnce(code: PluginConfig["code"], bytes?: Uint8Array): Promise<Result<PreparedModule, string>> {
+  const timers = systemTimers();
+  // A start can take half a second, so the event loop runs between two of them.
+  await new Promise((resolve) => setImmediate(resolve));
+  const prepared =
+    bytes === undefined
+      ? ok(await (await import("../../plugin/lua/interpreter.ts")).prepareLua(timers))
+      : await prepareModule(bytes, timers);
+  if (!prepared.ok) return err(`is not a usable module: ${prepared.error}`);
+  const failure = checkPlugin(code, prepared.value, sandboxDeps(timers, SILENT_LOG));
+  if (failure === undefined) return prepared;
+  if (failure.line === undefined || code.is !== "lua") return err(`does not start: ${failure.message}`);
+  const text = code.source.split("\n")[failure.line - 1]?.trim().slice(0, 120);
+  return err(`has an error in line ${failure.line} of the script${text ? ` (\`${text}\`)` : ""}: ${failure.message}`);
+}

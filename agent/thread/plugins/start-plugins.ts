@@ -1,0 +1,39 @@
+// Installs the plug-in filter and its sandbox in a data thread.
+import type { PluginUnavailable } from "../../control/supervisor/thread-messages.ts";
+import { PLUGIN_LIMITS } from "../../plugin/limits.ts";
+import { SandboxRuntime } from "../../plugin/runtime.ts";
+import type { ProxyContext } from "../../proxy/context/proxy-context.ts";
+import { installPlugins } from "../../proxy/filters/plugins/filter.ts";
+import { sandboxDeps } from "./sandbox-start.ts";
+import type { ThreadModules } from "./thread-modules.ts";
+
+const REPORT_INTERVAL_MS = 5_000;
+
+/** `report` receives the plug-ins that cannot run, for `meshctl status`. */
+export function startPlugins(plane: ProxyContext, modules: ThreadModules, report: (message: PluginUnavailable) => void): void {
+  const { wheel, log, metrics, clock } = plane.deps;
+  const runtime = new SandboxRuntime(PLUGIN_LIMITS, {
+    ...sandboxDeps(wheel, log),
+    metrics,
+    moduleOf: (code) => modules.moduleOf(code),
+  });
+  installPlugins(plane, {
+    load(config, host) {
+      const plugin = runtime.load(config, host);
+      const { name, revision, code } = config;
+      let nextReportMs = 0;
+      return {
+        release: () => plugin.release(),
+        open(stream) {
+          const opened = plugin.open(stream);
+          // The main thread reports a missing module itself.
+          if (opened.is === "failure" && clock.nowMs() >= nextReportMs && modules.moduleOf(code)) {
+            nextReportMs = clock.nowMs() + REPORT_INTERVAL_MS;
+            report({ type: "plugin_unavailable", name, revision, reason: opened.message });
+          }
+          return opened;
+        },
+      };
+    },
+  });
+}

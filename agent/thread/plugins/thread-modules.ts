@@ -1,0 +1,20 @@
+// The compiled modules that a data thread has received with its snapshots.
+import type { ThreadSnapshot } from "../../control/supervisor/thread-messages.ts";
+import type { PreparedModule } from "../../plugin/sandbox/module.ts";
+import { moduleKey, type PluginConfig } from "../../policy/plugins.ts";
+
+export class ThreadModules {
+  #latest: ThreadSnapshot["pluginModules"];
+  /** Retains a replaced module for the requests that began under an earlier snapshot. */
+  readonly #byCode = new WeakMap<PluginConfig["code"], PreparedModule | undefined>();
+
+  update({ workloads, pluginModules }: ThreadSnapshot): void {
+    this.#latest = pluginModules;
+    for (const { plugins = [] } of workloads)
+      for (const { code } of plugins) this.#byCode.set(code, pluginModules?.get(moduleKey(code)));
+  }
+
+  moduleOf(code: PluginConfig["code"]): PreparedModule | undefined {
+    return this.#byCode.get(code) ?? this.#latest?.get(moduleKey(code));
+  }
+}

@@ -1,0 +1,101 @@
+// The step of an admin's `apply` for plug-ins. It fetches and pins their modules, and starts each
+// script and module once in the sandbox. It runs before the change takes its turn in the write path,
+// so a slow download delays no other change.
+import { digestLine, type ModuleSource, parseModuleUrl, pinnedDigest } from "../../agent/api/extensions/module-source.ts";
+import type { PluginCode } from "../../agent/api/extensions/plugin-code.ts";
+import { pluginCodesOf, withModuleDigests } from "../../agent/api/extensions/plugin-resources.ts";
+import { pathText } from "../../agent/api/parse-resource.ts";
+import { refOf, titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
+import { sha256Hex } from "../../agent/pki/sha256.ts";
+import { compileCode } from "../../agent/policy/compile/workloads/plugins.ts";
+import type { PluginConfig } from "../../agent/policy/plugins.ts";
+import { type ModuleLibrary, STORED_BYTES_MAX } from "./module-library.ts";
+
+export interface AdmissionRequest {
+  readonly documents: readonly ResourceDocument[];
+  /** The stored resources, by refOf(). */
+  readonly stored: ReadonlyMap<string, ResourceDocument>;
+  /** The documents are earlier stored ones, and must get exactly their earlier modules. */
+  readonly isUndo: boolean;
+  readonly isDryRun: boolean;
+}
+export type Admitted = Result<readonly ResourceDocument[], readonly Problem[]>;
+
+interface AdmissionDeps {
+  readonly library: ModuleLibrary;
+  fetch(source: ModuleSource): Promise<Result<Uint8Array, string>>;
+  /** Starts the code in the sandbox. `bytes` is the module of Wasm code. */
+  start(code: PluginConfig["code"], bytes?: Uint8Array): Promise<Result<unknown, string>>;
+}
+
+const STORE_FULL = `the mesh's Wasm modules would exceed ${STORED_BYTES_MAX / 1_048_576} MiB: delete unused plug-ins, and try again in 5 minutes`;
+
+export class PluginAdmission {
+  readonly #request: AdmissionRequest;
+  readonly #deps: AdmissionDeps;
+  readonly #modules = new Map<string, Uint8Array>();
+  readonly #fetched = new Map<string, Result<Uint8Array, string>>();
+  readonly #problems: Problem[] = [];
+
+  constructor(request: AdmissionRequest, deps: AdmissionDeps) {
+    this.#request = request;
+    this.#deps = deps;
+  }
+
+  /** Returns the documents with their modules' digests. Rejects with StoreUnavailable. */
+  async run(): Promise<Admitted> {
+    const documents: ResourceDocument[] = [];
+    for (const document of this.#request.documents) {
+      const lines = new Set<string>();
+      for (const code of pluginCodesOf(document)) {
+        const line = await this.#admit(code, document);
+        if (line.ok) lines.add(line.value);
+        else
+          this.#problems.push({ document: titleOf(document), path: pathText(["spec", ...code.path]), reason: line.error, severity: "error" });
+      }
+      documents.push(withModuleDigests(document, [...lines].filter(Boolean).join("\n")));
+    }
+    if (this.#problems.length > 0) return err(this.#problems);
+    const fits = this.#modules.size === 0 || (await this.#deps.library.add(this.#modules, this.#request.isDryRun));
+    return fits ? ok(documents) : err([{ path: "", reason: STORE_FULL, severity: "error" }]);
+  }
+
+  /** Returns the module's line of the annotation, which is empty for a script. */
+  async #admit(code: PluginCode, document: ResourceDocument): Promise<Result<string, string>> {
+    const bytes = code.is === "wasm" ? await this.#moduleOf(code.module, document) : ok(undefined);
+    if (!bytes.ok) return bytes;
+    const started = await this.#deps.start(compileCode(code, undefined), bytes.value);
+    if (!started.ok) return started;
+    if (code.is === "lua" || bytes.value === undefined) return ok("");
+    const digest = sha256Hex(bytes.value);
+    this.#modules.set(digest, bytes.value);
+    return ok(digestLine(digest, code.module));
+  }
+
+  async #moduleOf(source: ModuleSource, document: ResourceDocument): Promise<Result<Uint8Array, string>> {
+    if (this.#modules.values().reduce((sum, { length }) => sum + length, 0) > STORED_BYTES_MAX)
+      return err(`is not fetched, because ${STORE_FULL}`);
+    const { isUndo, stored } = this.#request;
+    const earlier = isUndo ? document : stored.get(refOf(document));
+    const pin = isUndo || !isAlwaysFetched(source) ? pinnedDigest(earlier?.metadata.annotations, source) : undefined;
+    const sha256 = pin ?? source.sha256;
+    const known = pin && (this.#modules.get(pin) ?? (await this.#deps.library.read(pin)));
+    // A new URL is fetched even if its `sha256` is stored, so that a stale `sha256` is an error.
+    if (known) return ok(known);
+    const key = JSON.stringify([source.url, sha256, source.imagePullSecret]);
+    const fetched = this.#fetched.get(key) ?? (await this.#deps.fetch({ ...source, sha256 }));
+    this.#fetched.set(key, fetched);
+    return fetched;
+  }
+}
+
+function isAlwaysFetched(source: ModuleSource): boolean {
+  const { sha256, imagePullPolicy: policy = "UNSPECIFIED_POLICY" } = source;
+  const parsed = parseModuleUrl(source);
+  if (sha256 || !parsed.ok) return false;
+  if (policy !== "UNSPECIFIED_POLICY") return policy === "Always";
+  const location = parsed.value;
+  return location.is === "file" || (location.is === "oci" && location.reference === "latest");
+}

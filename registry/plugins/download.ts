@@ -1,0 +1,42 @@
+// Downloads one URL within a size limit and a deadline. It follows redirects, which release pages
+// and OCI registries use for their content.
+import { type HttpResponse, httpRequest, targetOf } from "../../agent/io/http-client.ts";
+
+/** For one module with all its requests. It is shorter than the CLI's timeout for `apply`. */
+export const FETCH_TIMEOUT_MS = 25_000;
+const REDIRECTS_MAX = 5;
+const REDIRECTS = [301, 302, 303, 307, 308];
+
+export interface Transport {
+  readonly signal: AbortSignal;
+  /** PEM. Absent: the runtime's CAs. */
+  readonly ca?: string[];
+}
+
+/** Resolves for every final status. Only the URL's own origin receives `headers`. */
+export async function download(
+  first: URL,
+  bytesMax: number,
+  { signal, ...tls }: Transport,
+  headers: Readonly<Record<string, string>> = {},
+): Promise<HttpResponse> {
+  let url = first;
+  for (let count = 0; count <= REDIRECTS_MAX; count++) {
+    const response = await httpRequest(
+      { ...targetOf(url, tls), headers: url.origin === first.origin ? headers : {}, signal },
+      { timeoutMs: FETCH_TIMEOUT_MS, bytesMax },
+    );
+    const { location } = response.headers;
+    if (location === undefined || !REDIRECTS.includes(response.status)) return response;
+    url = new URL(location, url);
+    if (first.protocol === "https:" && url.protocol !== "https:")
+      throw new Error(`${first.host} redirects to a URL without TLS`);
+  }
+  throw new Error(`${first.host} redirects more than ${REDIRECTS_MAX} times`);
+}
+
+/** Throws unless the status is 200. */
+export function bodyOf({ status, body }: HttpResponse, url: URL): Buffer {
+  if (status === 200) return body;
+  throw new Error(`${url.host} responded with status ${status} for ${url.pathname}`);
+}
