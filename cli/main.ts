@@ -19,6 +19,13 @@ const PROGRAMS: Programs = {
   redirect,
   containers: async (report) =>
     (await import("../agent/os/host/container-runtimes.ts")).reportContainers(report),
+  testPlugins: async (documents, samples, pluginDir) => {
+    const { admitLocally } = await import("../registry/plugins/local-admission.ts");
+    const { startOnce } = await import("../agent/thread/plugins/sandbox-start.ts");
+    const { runSamples } = await import("../agent/thread/plugins/run-samples.ts");
+    const admitted = await admitLocally(documents, startOnce, pluginDir);
+    return admitted.ok ? { ok: true, value: await runSamples(admitted.value, samples) } : admitted;
+  },
   tryRedirect: dryRunRedirect,
   kernelGaps: async ({ mode, dns }) => {
     const [{ kernelGaps }, { hostRunner }, { kernelHasIpv6 }] = await Promise.all([

@@ -1,6 +1,7 @@
 // The command table of `meshctl`, and the one place that turns errors into messages and exit codes:
 // 0 for success, 1 for a failure or differences found, 2 for a usage error.
 
+import { addPlugin } from "./commands/resources/plugin.ts";
 import { Command, CommanderError } from "commander";
 import { stackOf } from "../agent/base/errors.ts";
 import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
@@ -65,6 +66,7 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
     addUndo,
     addRollout,
     addSecret,
+    addPlugin,
   ],
   "Observe traffic": [addDashboard, addStat, addEdges, addTop, addTap, addLogs],
   Troubleshoot: [addStatus, addCheck, addExplain, addConfig, addMembers],

@@ -1,5 +1,6 @@
 // Parses YAML (or JSON) with one or more documents into resources. Reports every problem of every
 // document with its file and line.
+import { equivalentRateLimits } from "./extensions/envoy-rate-limits.ts";
 import { type Document, isMap, isNode, isScalar, isSeq, LineCounter, type Node } from "yaml";
 import { messageOf } from "../base/errors.ts";
 import type { Problem } from "../base/result.ts";
@@ -36,13 +37,18 @@ export function readResources(text: string, file: string): ReadResources {
   const resources: ResourceDocument[] = [];
   const problems: Problem[] = [];
   const locations = new Map<string, (path: FieldPath) => string>();
+  const envoyFilters: RejectedFilter[] = [];
   documents.forEach((document, i) => {
     const locationOf = (offset: number): string => `${file}:${lines.linePos(offset).line}`;
-    const read = readDocument(document, locationOf);
+    const read = readDocument(document, locationOf, envoyFilters);
     resources.push(...read.resources);
     problems.push(...read.problems.map((p) => withDocumentNumber(p, i)).sort(byLine));
     for (const [title, at] of read.locations) locations.set(title, at);
   });
+  for (const [{ location }, yaml] of equivalentRateLimits(envoyFilters)) {
+    const reason = `replace the rate limit of this EnvoyFilter with:\n${yaml}`;
+    problems.push({ location, path: "", reason, severity: "error" });
+  }
   problems.push(...findDuplicates(resources, file));
   return { resources, problems, locations };
 }
@@ -64,7 +70,13 @@ const pathOfText = (text: string): FieldPath =>
     index === undefined ? (key ?? name ?? "") : Number(index),
   );
 
-function readDocument(document: Document, locationOf: (offset: number) => string): ReadResources {
+interface RejectedFilter {
+  readonly document: unknown;
+  readonly location: string;
+}
+
+/** Adds the EnvoyFilters with a rejected patch to `envoyFilters`. */
+function readDocument(document: Document, locationOf: (offset: number) => string, envoyFilters: RejectedFilter[]): ReadResources {
   const broken = (offset: number, reason: string): Problem => ({
     location: locationOf(offset),
     path: "",
@@ -91,7 +103,10 @@ function readDocument(document: Document, locationOf: (offset: number) => string
   if (value === null) return NOTHING;
   const checked = itemsOf(value).map(([item, path]) => {
     const at = (inner: FieldPath) => locationOf(offsetOf(contents, [...path, ...inner]));
-    return { ...checkResource(item, at), at };
+    const result = checkResource(item, at);
+    if (result.problems.some((one) => /^spec\.configPatches\[\d+\]$/.test(one.path)))
+      envoyFilters.push({ document: item, location: at([]) });
+    return { ...result, at };
   });
   const accepted = checked.flatMap(({ resource, at }) =>
     resource === undefined ? [] : [{ resource, at }],

@@ -1,6 +1,9 @@
 // The interface from the CLI to the agent, the server and the redirect. cli/main.ts wires them in,
 // and each is loaded only when it runs. The types are declared here, because cli/ may not import
 // the agent's or the registry's wiring.
+import type { PluginTestReport, Sample } from "../../agent/api/extensions/plugin-samples.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { Problem, Result } from "../../agent/base/result.ts";
 import type { AgentOptions } from "./agent-options.ts";
 
 export interface ServerOptions {
@@ -87,6 +90,8 @@ export interface Programs {
    * first line.
    */
   containers(onLine: (line: string) => void): Promise<void>;
+  /** Fetches the documents' modules, and runs their plug-ins in the sandbox. */
+  testPlugins(documents: readonly ResourceDocument[], samples: readonly Sample[], pluginDir: string | undefined): Promise<Result<PluginTestReport, readonly Problem[]>>;
   tryRedirect(options: AgentOptions): Promise<RedirectDryRun>;
   /** Needs root. */
   kernelGaps(options: AgentOptions): Promise<readonly KernelGap[]>;

@@ -24,7 +24,7 @@ export interface AdmissionRequest {
 export type Admitted = Result<readonly ResourceDocument[], readonly Problem[]>;
 
 interface AdmissionDeps {
-  readonly library: ModuleLibrary;
+  readonly library: Pick<ModuleLibrary, "read" | "add">;
   fetch(source: ModuleSource): Promise<Result<Uint8Array, string>>;
   /** Starts the code in the sandbox. `bytes` is the module of Wasm code. */
   start(code: PluginConfig["code"], bytes?: Uint8Array): Promise<Result<unknown, string>>;

@@ -103,7 +103,7 @@ function isDiscovered(filter: ProtoMessage): boolean {
   source.withoutEffect(["initial_fetch_timeout", "resource_api_version"], "agents do not use xDS");
   const types = [discovery.value("type_urls")]
     .flat()
-    .map((url) => String(url).split("/").at(-1) ?? "");
+    .map((url) => (typeof url === "string" ? url.replace(/^.*\//, "") : ""));
   return (
     source.value("ads") !== undefined && types.every((type) => LUA.test(type) || WASM.test(type))
   );

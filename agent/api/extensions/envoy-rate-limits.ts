@@ -24,14 +24,21 @@ interface LimitPatch {
 }
 
 /**
- * Returns YAML, or undefined if the document has no rate limit. One limit often spans two
- * EnvoyFilters, so those of `siblings` that select the same workloads count too. Accepts any values.
+ * Returns a RateLimit in YAML for each set of workloads that these EnvoyFilters limit, with the first
+ * of its filters. One limit often spans two EnvoyFilters. The documents need not be valid.
  */
-export function equivalentRateLimit(document: unknown, siblings: () => readonly unknown[]): string | undefined {
-  const own = readFilter(document);
-  if (own.patches.flatMap(readLimitPatch).length === 0) return undefined;
-  const related = siblings().map(readFilter).filter(({ targets }) => targets === own.targets);
-  const group = related.length === 0 ? [own] : related;
+export function equivalentRateLimits<T extends { readonly document: unknown }>(filters: readonly T[]): (readonly [first: T, yaml: string])[] {
+  const limiting = filters
+    .map((origin) => ({ origin, ...readFilter(origin.document) }))
+    .filter(({ patches }) => patches.flatMap(readLimitPatch).length > 0);
+  return [...Map.groupBy(limiting, ({ targets }) => targets).values()].flatMap((group) =>
+    group.slice(0, 1).map((first) => [first.origin, translate(first, group)] as const),
+  );
+}
+
+type Filter = ReturnType<typeof readFilter>;
+
+function translate(own: Filter, group: readonly Filter[]): string {
   const written = group.flatMap(({ patches }) => patches).slice(0, ITEMS_MAX);
   const patches = written.flatMap(readLimitPatch);
   const notes = new Set(own.hasTargetRefs ? ["Add a selector in place of targetRefs."] : []);
@@ -47,7 +54,7 @@ export function equivalentRateLimit(document: unknown, siblings: () => readonly 
     limits: limits.length === 0 ? undefined : limits,
     external: global && externalLimit(global, descriptors),
   };
-  const metadata = { name: group[0]?.name, namespace: own.namespace };
+  const metadata = { name: own.name, namespace: own.namespace };
   const documents = [{ ...typeOf("RateLimit"), metadata, spec }, ...(global ? [meshConfig(global, written, notes)] : [])];
   for (const { root } of patches)
     for (const path of [...root.unread(), ...root.findings.map((one) => one.path)])
@@ -66,7 +73,7 @@ function readFilter(document: unknown) {
     namespace,
     labels,
     hasTargetRefs: spec.has("target_refs"),
-    targets: canonicalJson([root.text("kind"), namespace, labels, spec.value("target_refs")]),
+    targets: canonicalJson([namespace, labels, spec.value("target_refs")]),
     patches: [spec.value("config_patches")].flat().slice(0, ITEMS_MAX),
   };
 }

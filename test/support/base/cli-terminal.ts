@@ -20,6 +20,13 @@ const NO_PROGRAMS: Programs = {
   join: unexpected,
   redirect: unexpected,
   containers: unexpected,
+  testPlugins: async (documents, samples, pluginDir) => {
+    const { admitLocally } = await import("../../../registry/plugins/local-admission.ts");
+    const { startOnce } = await import("../../../agent/thread/plugins/sandbox-start.ts");
+    const { runSamples } = await import("../../../agent/thread/plugins/run-samples.ts");
+    const admitted = await admitLocally(documents, startOnce, pluginDir);
+    return admitted.ok ? { ok: true, value: await runSamples(admitted.value, samples) } : admitted;
+  },
   tryRedirect: unexpected,
   kernelGaps: unexpected,
   refuseHost: unexpected,

@@ -2,6 +2,11 @@
 // server. All workloads of FILE run on this machine. Each client workload gets a port for each
 // service. From there a request takes the same path as on a host: route, balance, mTLS, authorize,
 // app. Saving FILE reloads the configuration.
+import { admitLocally } from "../../../registry/plugins/local-admission.ts";
+import { startOnce } from "../../../agent/thread/plugins/sandbox-start.ts";
+import { startPlugins } from "../../../agent/thread/plugins/start-plugins.ts";
+import { ThreadModules } from "../../../agent/thread/plugins/thread-modules.ts";
+import type { ThreadSnapshot } from "../../../agent/control/supervisor/thread-messages.ts";
 import { watchFile } from "node:fs";
 import { createServer } from "node:http";
 import { readResources } from "../../../agent/api/read-yaml.ts";
@@ -32,9 +37,14 @@ function moveHere(document: ResourceDocument): ResourceDocument {
 }
 
 /** Compiles the file and prints its problems. Returns undefined if it has errors. */
-async function load(file: string, meshPort: number): Promise<Snapshot | undefined> {
+async function load(file: string, meshPort: number): Promise<ThreadSnapshot | undefined> {
   const read = readResources(await Bun.file(file).text(), file);
-  const resources = read.resources.map(moveHere);
+  const admitted = await admitLocally(read.resources, startOnce);
+  if (!admitted.ok) {
+    printProblems([...read.problems, ...admitted.error]);
+    return undefined;
+  }
+  const resources = admitted.value.documents.map(moveHere);
   const serviceAccounts = resources.flatMap((one) =>
     one.kind === "Workload"
       ? [`${one.metadata.namespace}/${readWorkload(one).serviceAccount}`]
@@ -63,7 +73,7 @@ async function load(file: string, meshPort: number): Promise<Snapshot | undefine
   const endpoints = snapshot.endpoints.map((one) =>
     one.mesh === undefined ? one : { ...one, mesh: { ...one.mesh, port: meshPort } },
   );
-  return { ...snapshot, endpoints };
+  return { ...snapshot, endpoints, pluginModules: admitted.value.modules };
 }
 
 /** Starts an echo app on each workload port where no program listens yet. */
@@ -109,9 +119,13 @@ await loop.start();
 const first = await load(file, 0);
 if (first === undefined) process.exit(1);
 const meshPort = local.listenMesh(await makeKeys(first));
+const modules = new ThreadModules();
+startPlugins(local.plane, modules, ({ name, reason }) => console.error(`${name}: ${reason}`));
 const serve = async (): Promise<void> => {
   const snapshot = await load(file, meshPort);
-  if (snapshot !== undefined) local.plane.swap(snapshot);
+  if (snapshot === undefined) return;
+ modules.update(snapshot);
+ local.plane.swap(snapshot);
 };
 await serve();
 startApps(first);

@@ -1,4 +1,8 @@
 // Compiles the TrafficExtensions, WasmPlugins and EnvoyFilters of a workload to its plug-ins.
+import { ROOT_NAMESPACE } from "../../../api/schema/constants.ts";
+import type { ResourceDocument } from "../../../api/schema/document.ts";
+import { ProblemList } from "../inputs/rule.ts";
+import { sortSources } from "../inputs/sources.ts";
 import { pinnedDigest } from "../../../api/extensions/module-source.ts";
 import type { PluginCode } from "../../../api/extensions/plugin-code.ts";
 import { matchesListener, type PluginConfig } from "../../plugins.ts";
@@ -39,8 +43,15 @@ export function compilePlugins(inputs: FilterInputs): readonly PluginConfig[] | 
   return plugins.length === 0 ? undefined : pluginConfigs(plugins, Object.fromEntries(clusters));
 }
 
+/** The plug-ins of these resources in chain order, as if each selected every request. */
+export function compileAllPlugins(resources: readonly ResourceDocument[]): PluginConfig[] {
+  const problems = new ProblemList();
+  const sources = sortSources(resources, problems);
+  return pluginConfigs(pluginChain({ sources, rootNamespace: ROOT_NAMESPACE, problems, scopeOf: () => ({}) }).plugins, {});
+}
+
 /** Further plug-ins of one name get the suffixes `#2`, `#3` and so on. */
-export function pluginConfigs(
+function pluginConfigs(
   plugins: readonly ChainPlugin[],
   clusters: PluginConfig["clusters"],
 ): PluginConfig[] {

@@ -1,0 +1,71 @@
+// Wires the sandbox for `meshctl plugin test`: the limits of a data thread, with samples in place of
+// a network. All plug-ins of the documents run in chain order, regardless of their selectors.
+import type { PluginTestReport, Sample } from "../../api/extensions/plugin-samples.ts";
+import type { ResourceDocument } from "../../api/schema/document.ts";
+import type { Log, LogFields } from "../../base/log.ts";
+import { systemTimers } from "../../os/sys/clock.ts";
+import { PLUGIN_LIMITS } from "../../plugin/limits.ts";
+import type { PluginHost } from "../../plugin/plugin.ts";
+import { SandboxRuntime } from "../../plugin/runtime.ts";
+import type { PreparedModule } from "../../plugin/sandbox/module.ts";
+import { compileAllPlugins } from "../../policy/compile/workloads/plugins.ts";
+import { moduleKey } from "../../policy/plugins.ts";
+import { responseOf, SampleExchange } from "./sample-exchange.ts";
+import { sandboxDeps } from "./sandbox-start.ts";
+
+/** The cost is measured until either bound is reached. The time is within a plug-in's CPU budget. */
+const MEASURED = { requests: 2_000, ms: 200 };
+
+interface AdmittedPlugins {
+  readonly documents: readonly ResourceDocument[];
+  readonly modules: ReadonlyMap<string, PreparedModule>;
+}
+
+/** The report is empty if the documents have no plug-in. */
+export async function runSamples({ documents, modules }: AdmittedPlugins, samples: readonly Sample[]): Promise<PluginTestReport> {
+  let current: SampleExchange | undefined;
+  const deps = sandboxDeps(systemTimers(), logInto(() => current));
+  const runtime = new SandboxRuntime(PLUGIN_LIMITS, { ...deps, moduleOf: (code) => modules.get(moduleKey(code)) });
+  const host = hostOf(() => current);
+  const plugins = compileAllPlugins(documents).map((config) => ({ config, plugin: runtime.load(config, host) }));
+  if (plugins.length === 0) return { results: [], costs: [] };
+  const runAll = async () => {
+    const results = [];
+    for (const sample of samples) {
+      current = new SampleExchange(sample, plugins);
+      results.push(await current.run());
+    }
+    return results;
+  };
+  const results = await runAll();
+  const untilMs = deps.clock.nowMs() + MEASURED.ms;
+  const isHealthy = results.every(({ failures }) => failures.length === 0);
+  let requests = samples.length;
+  for (; isHealthy && requests < MEASURED.requests && deps.clock.nowMs() < untilMs; requests += samples.length) await runAll();
+  const costs = plugins.map(({ config: { name } }) => {
+    const { cpuMs, ...usage } = runtime.usage(name);
+    return { plugin: name, requestCpuUs: (1_000 * cpuMs) / requests, requests, ...usage };
+  });
+  for (const { plugin } of plugins) plugin.release();
+  return { results, costs };
+}
+
+function logInto(current: () => SampleExchange | undefined): Log {
+  const at = (level: string) => (message: string, fields: LogFields = {}) => {
+    const { plugin, text, reason, ...more } = fields;
+    if (text !== undefined) current()?.events.push(`${level} log of ${plugin}: ${text}`);
+    else if (reason === "script_error") current()?.failures.push(`${plugin}: ${Object.values(more).join(", ") || message}`);
+  };
+  return { isDebug: true, error: at("error"), warn: at("warn"), info: at("info"), debug: at("debug") };
+}
+
+const hostOf = (current: () => SampleExchange | undefined): PluginHost => ({
+  property: (name) => new Map(Object.entries(current()?.sample.properties ?? {})).get(name),
+  httpCall({ cluster, headers }, done) {
+    const response = new Map(Object.entries(current()?.sample.calls ?? {})).get(cluster);
+    const line = [":method", ":path"].map((name) => new Map(headers).get(name)).join(" ");
+    current()?.events.push(`call to ${cluster}: ${line}${response ? "" : " fails, because `calls` has no response for it"}`);
+    const task = setImmediate(() => done(response && responseOf(response)));
+    return () => clearImmediate(task);
+  },
+});

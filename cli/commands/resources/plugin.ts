@@ -1,0 +1,126 @@
+// Implements `meshctl plugin test`: runs plug-ins against sample requests, without a server or an agent.
+import { basename } from "node:path";
+import { pathToFileURL } from "node:url";
+import type { PluginTestReport, Sample } from "../../../agent/api/extensions/plugin-samples.ts";
+import { typeOf } from "../../../agent/api/kinds.ts";
+import { messageOf } from "../../../agent/base/errors.ts";
+import type { Problem } from "../../../agent/base/result.ts";
+import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
+import type { Terminal } from "../../base/terminal.ts";
+import { type AddCommand, type CommandContext, type OutputOptions, withOutput } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
+import { clean, colours, print } from "../../output/output.ts";
+import { type FromFiles, printProblems, readFiles, readText } from "../resource-files.ts";
+
+interface TestOptions extends OutputOptions {
+  readonly samples?: string;
+  readonly path?: string;
+  readonly header?: readonly string[];
+  readonly pluginConfig?: string;
+  readonly pluginDir?: string;
+}
+
+export const addPlugin: AddCommand = (program, cli) => {
+  const command = program
+    .command("plugin")
+    .summary("test Lua and Wasm plug-ins")
+    .description("A plug-in runs your code on the HTTP requests of workloads. Install one with `meshctl apply`.")
+    .command("test")
+    .summary("run a plug-in against sample requests")
+    .description(
+      "Runs a plug-in in the agent's sandbox, and shows its changes, replies, logs and cost. It needs neither root nor a server. Exits with 1 if the plug-in fails, or a sample gets an unexpected status.",
+    )
+    .argument("<file>", "a resource file, a .lua script or a .wasm module")
+    .option("--samples <file>", "sample requests and responses, in YAML; see /usr/share/doc/ironmesh/docs/tasks/plugins.md")
+    .option("--path <path>", "without --samples: path of the one GET request (default: /)")
+    .option<readonly string[]>("-H, --header <name:value>", "without --samples: a request header; repeatable", (text, before = []) => [...before, text])
+    .option("--plugin-config <json>", "for a .wasm file: its pluginConfig")
+    .option("--plugin-dir <dir>", "directory with modules and pull secrets, as for `meshctl server`")
+    .action((file: string, options: TestOptions) => test(cli, file, options));
+  withOutput(command);
+  examples(command, "meshctl plugin test api-key.yaml -H 'x-api-key: guess'", "meshctl plugin test auth.wasm --samples samples.yaml");
+};
+
+async function test(cli: CommandContext, file: string, options: TestOptions): Promise<void> {
+  const { terminal } = cli;
+  const samples = await readSamples(options);
+  if (options.pluginConfig !== undefined && !file.endsWith(".wasm"))
+    throw usage("--plugin-config is for a .wasm file", "write pluginConfig in the resource");
+  const read = /\.(?:lua|wasm)$/.test(file) ? await wrapCode(file, options) : await readFiles([file], terminal);
+  await printProblems(read.problems, terminal);
+  if (read.problems.some(({ severity }) => severity === "error")) return cli.setExitCode(EXIT_FAILED);
+  const tested = await cli.programs.testPlugins(read.resources, samples, options.pluginDir);
+  if (!tested.ok) {
+    await printProblems(tested.error.map(read.locate), terminal);
+    return cli.setExitCode(EXIT_FAILED);
+  }
+  const { results, costs } = tested.value;
+  if (costs.length === 0)
+    throw new CommandFailure(`${file} has no plug-in`, "name a file with a TrafficExtension, a WasmPlugin or an EnvoyFilter");
+  if (results.some(({ failures }) => failures.length > 0)) cli.setExitCode(EXIT_FAILED);
+  if (options.output === "table") await printResults(results, terminal);
+  await print(terminal, options.output, tested.value, () => ({
+    columns: ["PLUG-IN", "CPU PER REQUEST", "REQUESTS", "CPU TO START", "MEMORY"],
+    rows: costs.map((cost) => [
+      cost.plugin,
+      `${cost.requestCpuUs.toFixed(1)} us`,
+      `${cost.requests}`,
+      `${cost.startCpuMs.toFixed(1)} ms`,
+      `${Math.ceil(cost.memoryBytes / 1_024)} KiB`,
+    ]),
+    empty: "",
+  }));
+}
+
+async function printResults(results: PluginTestReport["results"], terminal: Terminal): Promise<void> {
+  const { bold, red, green } = await colours(terminal.isColour);
+  const change = (label: string) => (line: string) => `  ${label} ${(line.startsWith("+") ? green : red)(clean(line))}`;
+  for (const { request, status, repliedBy = "the app", ...result } of results) {
+    const lines = [
+      ...result.requestChanges.map(change("request ")),
+      ...result.responseChanges.map(change("response")),
+      ...result.events.map((line) => `  ${clean(line)}`),
+      ...result.failures.map((line) => red(`  FAILED: ${clean(line)}`)),
+    ];
+    terminal.out(`${bold(clean(`${request}: ${status} from ${repliedBy}`))}\n${lines.join("\n") || "  no changes"}\n`);
+  }
+}
+
+/** Wraps a script or a module in a TrafficExtension. */
+async function wrapCode(file: string, { pluginConfig = "{}" }: TestOptions): Promise<FromFiles> {
+  const { checkResource } = await import("../../../agent/api/parse-resource.ts");
+  const spec = file.endsWith(".lua")
+    ? { lua: { inlineCode: readText(file) } }
+    : { wasm: { url: pathToFileURL(file).href, pluginConfig: await parseYaml(pluginConfig, "--plugin-config") } };
+  const name = basename(file).toLowerCase().slice(-63).match(/[a-z0-9]+/g)?.join("-");
+  const { resource, problems } = checkResource({ ...typeOf("TrafficExtension"), metadata: { name }, spec }, file);
+  const locate = ({ reason, severity }: Problem): Problem => ({ path: file, reason, severity });
+  return { resources: resource === undefined ? [] : [resource], problems, locate };
+}
+
+async function readSamples({ samples: file, path, header }: TestOptions): Promise<readonly Sample[]> {
+  if (file !== undefined && (path ?? header) !== undefined)
+    throw usage("--path and --header cannot be combined with --samples", "write them in the file");
+  const headers = new Map<string, string[]>();
+  for (const line of header ?? []) {
+    const [, name, value = ""] = /^([^:]+):\s*(.*)$/.exec(line) ?? [];
+    if (name === undefined) throw usage(`--header ${line} has no name`, "write 'NAME: VALUE'");
+    headers.set(name, [...(headers.get(name) ?? []), value]);
+  }
+  const written = file === undefined ? [{ request: { path, headers: Object.fromEntries(headers) } }] : await parseYaml(readText(file), file);
+  const { samplesSchema } = await import("../../../agent/api/extensions/plugin-samples.ts");
+  const parsed = samplesSchema.safeParse(written);
+  if (parsed.success) return parsed.data;
+  const { pathText } = await import("../../../agent/api/parse-resource.ts");
+  const reasons = parsed.error.issues.map((issue) => `${pathText(["samples", ...issue.path])}: ${issue.message}`);
+  throw usage(`${file ?? "--header"}: ${reasons.join("; ")}`, "/usr/share/doc/ironmesh/docs/tasks/plugins.md shows the format");
+}
+
+async function parseYaml(text: string, origin: string): Promise<unknown> {
+  const { parse } = await import("../../output/yaml-package.ts");
+  try {
+    return parse(text);
+  } catch (cause) {
+    throw usage(`${origin} is malformed: ${messageOf(cause)}`);
+  }
+}
