@@ -64,6 +64,10 @@ function underDeno(runtime: string): void {
     expect(suite("observability/telemetry")).toBe(5);
   });
 
+  test("Wasm and Lua plug-ins are delivered, survive a restart, and are stopped at their limits", () => {
+    expect(suite("security/plugins", "^plug-ins (are installed|restart|that loop)")).toBe(3);
+  });
+
   test("an agent shuts down cleanly and reports a port that it cannot bind", () => {
     expect(suite("lifecycle/start-and-stop")).toBeGreaterThanOrEqual(5);
   });

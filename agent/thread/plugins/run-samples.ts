@@ -52,9 +52,10 @@ export async function runSamples({ documents, modules }: AdmittedPlugins, sample
 
 function logInto(current: () => SampleExchange | undefined): Log {
   const at = (level: string) => (message: string, fields: LogFields = {}) => {
-    const { plugin, text, reason, ...more } = fields;
+    const { plugin, text, reason, error, name } = fields;
     if (text !== undefined) current()?.events.push(`${level} log of ${plugin}: ${text}`);
-    else if (reason === "script_error") current()?.failures.push(`${plugin}: ${Object.values(more).join(", ") || message}`);
+    else if (reason === "script_error") current()?.failures.push(`${plugin}: ${error}`);
+else if (name !== undefined) current()?.events.push(`${message}: ${name}`);
   };
   return { isDebug: true, error: at("error"), warn: at("warn"), info: at("info"), debug: at("debug") };
 }

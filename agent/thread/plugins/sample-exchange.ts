@@ -15,6 +15,8 @@ import { textOf } from "../../proxy/filters/plugins/wire.ts";
 /** Samples' calls complete at once, so only a plug-in that waits for a tick needs any time. */
 const PAUSE_MS_MAX = 3_000;
 const SHOWN_BYTES_MAX = 2_048;
+/** The sandbox logs rejected changes. */
+const RULES: HeaderRules = { reserved: [], onRejected() {} };
 const NO_MESSAGE: HttpMessage = { headers: [], body: new Uint8Array(0), trailers: [] };
 
 const fieldsOf = (written: SampleResponse["headers"] = {}): HeaderField[] =>
@@ -36,10 +38,6 @@ export class SampleExchange {
   readonly failures: string[] = [];
   readonly #pipeline: Pipeline;
   readonly #waiters = new Waiters();
-  readonly #rules: HeaderRules = {
-    reserved: [],
-    onRejected: (name) => this.events.push(`the proxy rejects the change of the header ${name}`),
-  };
 
   constructor(sample: Sample, plugins: readonly LoadedPlugin[]) {
     this.sample = sample;
@@ -77,9 +75,9 @@ export class SampleExchange {
   async #pass(message: Message, { headers, body, trailers }: HttpMessage): Promise<HttpMessage> {
     const pipeline = this.#pipeline;
     const received = (fields: readonly HeaderField[]): Field[] => fields.map((one) => receivedField(...one));
-    pipeline.addHeaders(message, new MessageHeaders(message.direction, received(headers), this.#rules));
+    pipeline.addHeaders(message, new MessageHeaders(message.direction, received(headers), RULES));
     if (body.length > 0) pipeline.addBody(message, new BodyBuffer(Uint8Array.from(body)));
-    pipeline.end(message, trailers.length === 0 ? undefined : new MessageHeaders("trailers", received(trailers), this.#rules));
+    pipeline.end(message, trailers.length === 0 ? undefined : new MessageHeaders("trailers", received(trailers), RULES));
     const isDone = (): boolean => {
       pipeline.advance();
       return message.isEnded || pipeline.interruption !== undefined;
@@ -100,7 +98,7 @@ export class SampleExchange {
     const { interruption } = this.#pipeline;
     if (interruption === undefined) return undefined;
     const { name: by } = interruption.by;
-    const { status, fields, details, body: text, bytes: body = Buffer.from(text) } = replyFor(interruption, this.#rules);
+    const { status, fields, details, body: text, bytes: body = Buffer.from(text) } = replyFor(interruption, RULES);
     if (details !== "plugin_response")
       this.failures.push(`${by}: ${interruption.is === "failure" ? interruption.failure.message : details}`);
     this.#pipeline.stopRequest();
