@@ -4,7 +4,6 @@
 // Startup order: load keys and the last good snapshot from disk, start serving, apply the redirect,
 // and only then connect to the config server. The first three steps work without any server.
 
-import { LazyPlugins } from "./control/plugins/lazy-plugins.ts";
 import { availableParallelism } from "node:os";
 import { SeededRandom } from "./base/clock.ts";
 import { Lazy } from "./base/lazy.ts";
@@ -25,6 +24,7 @@ import { type HostComponents, makeHostComponents } from "./control/host/host-com
 import { watchUnstoredSecrets } from "./control/identity/gateway-secrets.ts";
 import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
 import { issuerKeyStore } from "./control/identity/jwks-store.ts";
+import { LazyPlugins } from "./control/plugins/lazy-plugins.ts";
 import { shutDown } from "./control/shutdown.ts";
 import { AGENT_VERSION, type AgentOptions } from "./control/state/options.ts";
 import { Subsystems } from "./control/state/subsystem.ts";
@@ -211,7 +211,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     subsystems,
     control,
     threads,
-plugins,
+    plugins,
     host,
     upgrade,
     metrics,

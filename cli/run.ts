@@ -1,7 +1,6 @@
 // The command table of `meshctl`, and the one place that turns errors into messages and exit codes:
 // 0 for success, 1 for a failure or differences found, 2 for a usage error.
 
-import { addPlugin } from "./commands/resources/plugin.ts";
 import { Command, CommanderError } from "commander";
 import { stackOf } from "../agent/base/errors.ts";
 import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
@@ -44,6 +43,7 @@ import { addDescribe } from "./commands/resources/describe.ts";
 import { addDiff } from "./commands/resources/diff.ts";
 import { addGet } from "./commands/resources/get.ts";
 import { addImport } from "./commands/resources/import.ts";
+import { addPlugin } from "./commands/resources/plugin.ts";
 import { addRollout } from "./commands/resources/rollout.ts";
 import { addSecret } from "./commands/resources/secret.ts";
 import { addUndo } from "./commands/resources/undo.ts";

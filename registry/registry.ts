@@ -1,8 +1,6 @@
 // Wires up the config server: store, CA, mesh state, push hub, and the HTTP API and agent sessions
 // on one port. Contains no policy.
 
-import { ModuleLibrary, STORED_BYTES_MAX } from "./plugins/module-library.ts";
-import type { AdmissionRequest } from "./plugins/admission.ts";
 import { randomBytes } from "node:crypto";
 import { chmodSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -66,6 +64,8 @@ import { ServerMeter } from "./metrics/server-meter.ts";
 import { EMPTY_MESH_INDEX } from "./model/mesh-index.ts";
 import { OtherServers } from "./peers/other-servers.ts";
 import { ServerPresence } from "./peers/server-presence.ts";
+import type { AdmissionRequest } from "./plugins/admission.ts";
+import { ModuleLibrary, STORED_BYTES_MAX } from "./plugins/module-library.ts";
 import { Hub } from "./push/hub.ts";
 import {
   capabilitiesShareOf,
@@ -240,8 +240,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       },
     });
     const library = new ModuleLibrary({ bytesMax: STORED_BYTES_MAX }, { ...deps, store });
- const admitPlugins = pluginAdmission(config, library);
-    const mesh = new Mesh({ settings }, { ...deps, store, catalog, hub, meshSessions, vault, admitPlugins });
+    const admitPlugins = pluginAdmission(config, library);
+    const mesh = new Mesh(
+      { settings },
+      { ...deps, store, catalog, hub, meshSessions, vault, admitPlugins },
+    );
     await mesh.open();
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
     const steps = new AdoptController({ hub, meshSessions, mesh, store, clock, timers, log });
@@ -330,7 +333,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       limits,
       ...adoption,
       secrets,
-library,
+      library,
       orders,
       userSessions,
       logins,
@@ -488,7 +491,7 @@ library,
       close: async () => {
         void localAccess.close();
         orders.stop();
-library.stop();
+        library.stop();
         renewal.cancel();
         live.close();
         recordings.stop();
@@ -520,12 +523,18 @@ library.stop();
 }
 
 /** The sandbox and the OCI client are loaded for the first plug-in. */
-const pluginAdmission = ({ pluginDir }: RegistryConfig, library: ModuleLibrary) => async (request: AdmissionRequest) => {
-  const { PluginAdmission } = await import("./plugins/admission.ts");
-  const { fetchModule } = await import("./plugins/fetch-module.ts");
-  const { startOnce } = await import("../agent/thread/plugins/sandbox-start.ts");
-  return new PluginAdmission(request, { library, start: startOnce, fetch: (source) => fetchModule(source, pluginDir) }).run();
-};
+const pluginAdmission =
+  ({ pluginDir }: RegistryConfig, library: ModuleLibrary) =>
+  async (request: AdmissionRequest) => {
+    const { PluginAdmission } = await import("./plugins/admission.ts");
+    const { fetchModule } = await import("./plugins/fetch-module.ts");
+    const { startOnce } = await import("../agent/thread/plugins/sandbox-start.ts");
+    return new PluginAdmission(request, {
+      library,
+      start: startOnce,
+      fetch: (source) => fetchModule(source, pluginDir),
+    }).run();
+  };
 
 function rotateGossipKeys(issuer: Issuer, hub: Hub, { clock, timers }: RegistryDeps): Timer {
   const check = (): Timer => {

@@ -1,9 +1,10 @@
 // Parses YAML (or JSON) with one or more documents into resources. Reports every problem of every
 // document with its file and line.
-import { equivalentRateLimits } from "./extensions/envoy-rate-limits.ts";
+
 import { type Document, isMap, isNode, isScalar, isSeq, LineCounter, type Node } from "yaml";
 import { messageOf } from "../base/errors.ts";
 import type { Problem } from "../base/result.ts";
+import { equivalentRateLimits } from "./extensions/envoy-rate-limits.ts";
 import { parseKubernetesYaml, valueOfDocument } from "./kubernetes-yaml.ts";
 import { checkResource, type FieldPath } from "./parse-resource.ts";
 import { refOf, titleOf } from "./resource.ts";
@@ -76,7 +77,11 @@ interface RejectedFilter {
 }
 
 /** Adds the EnvoyFilters with a rejected patch to `envoyFilters`. */
-function readDocument(document: Document, locationOf: (offset: number) => string, envoyFilters: RejectedFilter[]): ReadResources {
+function readDocument(
+  document: Document,
+  locationOf: (offset: number) => string,
+  envoyFilters: RejectedFilter[],
+): ReadResources {
   const broken = (offset: number, reason: string): Problem => ({
     location: locationOf(offset),
     path: "",

@@ -1,6 +1,6 @@
 // Activates a compiled snapshot in this order: modules, keys, data threads, firewall rules. No rule then
 // points to a closed listener, and no listener lacks its key.
-import type { LazyPlugins } from "./plugins/lazy-plugins.ts";
+
 import type { Log } from "../base/log.ts";
 import { FIRST_RULES_SLOT, type Slots } from "../base/slots.ts";
 import type { MemoryTrimmer } from "../os/sys/memory.ts";
@@ -8,6 +8,7 @@ import { Waiters } from "../os/sys/waiters.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { Control } from "./control.ts";
 import type { HostComponents } from "./host/host-components.ts";
+import type { LazyPlugins } from "./plugins/lazy-plugins.ts";
 import type { Subsystems } from "./state/subsystem.ts";
 import type { DataThreads } from "./supervisor/data-threads.ts";
 import type { ThreadCount } from "./supervisor/thread-count.ts";
@@ -86,7 +87,7 @@ export class SnapshotActivator {
     this.#scheduleTrim(snapshot);
     upgrade.generations.older.publish();
     const modules = this.#deps.plugins.loadModules(snapshot);
- if (modules !== undefined) await modules;
+    if (modules !== undefined) await modules;
     if (upgrade.isReplaced) return this.#publish(snapshot);
     await this.#waiters.until(KEYS_WAIT_MS, () =>
       workloads.every((one) => this.#keyedIdentities.has(one.identity)),

@@ -1,7 +1,6 @@
 // The list of the agent's subsystems, and the part of each in a snapshot, an upgrade and a stop.
 // A subsystem comes after those that it uses. A pause and a stop run through the list in reverse.
 
-import type { LazyPlugins } from "./plugins/lazy-plugins.ts";
 import type { AgentWarning } from "../api/session/admin.ts";
 import type { StateFiles } from "../io/state-files.ts";
 import type { Notifier } from "../os/process/sd-notify.ts";
@@ -15,6 +14,7 @@ import type { GossipPool } from "./gossip/gossip-pool.ts";
 import type { DnsCache } from "./host/dns-cache.ts";
 import type { HostComponents } from "./host/host-components.ts";
 import type { JwksRefresher } from "./identity/jwks-refresher.ts";
+import type { LazyPlugins } from "./plugins/lazy-plugins.ts";
 import type { Subsystem } from "./state/subsystem.ts";
 import type { DataThreads } from "./supervisor/data-threads.ts";
 import type { UpgradeCoordinator } from "./upgrade/coordinator.ts";
@@ -108,7 +108,10 @@ export function subsystemsOf(components: Components): Subsystem[] {
       shrink: () => taskNetworks.stop(),
       stop: () => taskNetworks.stop(),
     },
-    { stop: () => components.plugins.value?.stop(), warnings: () => components.plugins.value?.warnings ?? [] },
+    {
+      stop: () => components.plugins.value?.stop(),
+      warnings: () => components.plugins.value?.warnings ?? [],
+    },
     { apply: (snapshot) => names.update(snapshot) },
     {
       apply: (snapshot) => issuerKeys.update(snapshot),

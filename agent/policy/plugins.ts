@@ -36,7 +36,8 @@ export const matchesListener = (
 
 /** All scripts share the module of the Lua interpreter. */
 export const LUA_MODULE = "lua";
-export const moduleKey = (code: PluginConfig["code"]): string => code.is === "lua" ? LUA_MODULE : code.sha256;
+export const moduleKey = (code: PluginConfig["code"]): string =>
+  code.is === "lua" ? LUA_MODULE : code.sha256;
 
 export interface LuaCode {
   readonly is: "lua";

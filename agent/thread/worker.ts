@@ -1,8 +1,6 @@
 // Entry point of a data thread. Wires its event loop, arena, listeners and TLS contexts. Contains no
 // policy logic. messages.ts dispatches the messages from the main thread.
 
-import { ThreadModules } from "./plugins/thread-modules.ts";
-import { plugins } from "../proxy/filters/chain.ts";
 import type { PublicKey } from "../api/security/jwks.ts";
 import {
   MESH_ALPN_DATAGRAMS,
@@ -48,6 +46,7 @@ import { OpaqueStreams } from "../protocol/mesh/tcp/opaque-streams.ts";
 import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
 import { namesOf } from "../proxy/dns/server.ts";
+import { plugins } from "../proxy/filters/chain.ts";
 import { ALPN_HTTP, ALPN_HTTP2_APP } from "../proxy/upstream/mesh-alpn.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
 import { DemoPorts } from "./demo-ports.ts";
@@ -60,6 +59,7 @@ import { type FilterLoader, loadFilters } from "./lazy-filters.ts";
 import { LazyTelemetry } from "./lazy-telemetry.ts";
 import { ListenerSets } from "./listener-sets.ts";
 import { messageHandler } from "./messages.ts";
+import { ThreadModules } from "./plugins/thread-modules.ts";
 import { Rebalancer } from "./rebalance.ts";
 import { RelayHandover } from "./relay-handover.ts";
 import { ThreadLogs } from "./thread-logs.ts";
@@ -344,8 +344,11 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const logExports = () => telemetry.logExports();
   const modules = new ThreadModules();
   const filterLoaders: readonly FilterLoader[] = [
-[plugins, async () => (await import("./plugins/start-plugins.ts")).startPlugins(plane, modules, send)],
-];
+    [
+      plugins,
+      async () => (await import("./plugins/start-plugins.ts")).startPlugins(plane, modules, send),
+    ],
+  ];
   const loadAndServe = (snapshot: Snapshot): void => {
     const next = (): void =>
       logs.update(snapshot, logExports, () => {

@@ -91,7 +91,11 @@ export interface Programs {
    */
   containers(onLine: (line: string) => void): Promise<void>;
   /** Fetches the documents' modules, and runs their plug-ins in the sandbox. */
-  testPlugins(documents: readonly ResourceDocument[], samples: readonly Sample[], pluginDir: string | undefined): Promise<Result<PluginTestReport, readonly Problem[]>>;
+  testPlugins(
+    documents: readonly ResourceDocument[],
+    samples: readonly Sample[],
+    pluginDir: string | undefined,
+  ): Promise<Result<PluginTestReport, readonly Problem[]>>;
   tryRedirect(options: AgentOptions): Promise<RedirectDryRun>;
   /** Needs root. */
   kernelGaps(options: AgentOptions): Promise<readonly KernelGap[]>;

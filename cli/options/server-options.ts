@@ -115,7 +115,10 @@ export const addServerOptions = (command: Command): Command =>
         "policy for traffic to unknown destinations, on agents with --mode all",
       ).choices(["allow_any", "registry_only"]),
     )
-    .option("--plugin-dir <dir>", "directory for the Wasm modules of file:// URLs, and for pull secrets (default: none)")
+    .option(
+      "--plugin-dir <dir>",
+      "directory for the Wasm modules of file:// URLs, and for pull secrets (default: none)",
+    )
     .option(
       "--new-epoch",
       "start a new epoch after restoring a backup, so that agents accept its older versions",

@@ -25,6 +25,8 @@ export async function admitPlugins(
   if (isByAdmin === true && deps.admitPlugins !== undefined)
     return deps.admitPlugins({ documents, stored, isDryRun, isUndo: undoes !== undefined });
   return ok(
-    documents.map((one) => withModuleDigests(one, stored.get(refOf(one))?.metadata.annotations?.[MODULE_DIGESTS])),
+    documents.map((one) =>
+      withModuleDigests(one, stored.get(refOf(one))?.metadata.annotations?.[MODULE_DIGESTS]),
+    ),
   );
 }

@@ -43,7 +43,7 @@ export function lint(
       ...lintGatewayBindings(one, all),
       ...lintListeners(one, workloads),
       ...memberless(one, workloads),
-...avoidablePlugin(one),
+      ...avoidablePlugin(one),
     );
   }
   return found;
@@ -51,10 +51,14 @@ export function lint(
 
 /** A mesh-wide plug-in often enforces a rule on other teams, who control their Workloads' labels. */
 function avoidablePlugin(document: ResourceDocument): Problem[] {
-  if (document.metadata.namespace !== ROOT_NAMESPACE || pluginCodesOf(document).length === 0) return [];
+  if (document.metadata.namespace !== ROOT_NAMESPACE || pluginCodesOf(document).length === 0)
+    return [];
   const [path, wanted] = selectorOf(document);
-  const reason = "selects labels that namespace writers can change: to enforce the plug-in on their Workloads, remove the selector";
-  return Object.keys(wanted).length === 0 ? [] : [{ document: titleOf(document), path, reason, severity: "warning" }];
+  const reason =
+    "selects labels that namespace writers can change: to enforce the plug-in on their Workloads, remove the selector";
+  return Object.keys(wanted).length === 0
+    ? []
+    : [{ document: titleOf(document), path, reason, severity: "warning" }];
 }
 
 /** By kind: the consequence when a selector matches no Workload. */

@@ -2,7 +2,6 @@
 // one at a time on each server, and commit by compare-and-set against other servers. So agents
 // receive only state that the store has acknowledged.
 
-import { admitPlugins, type PluginDeps } from "./admit-plugins.ts";
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { AppliedResource, ApplyResponse } from "../../agent/api/operator/operator-api.ts";
 import { canonicalJson, readRollout, refOf, titleOf } from "../../agent/api/resource.ts";
@@ -38,6 +37,7 @@ import type {
 } from "../store/store.ts";
 import { keyOf, keyText } from "../store/store.ts";
 import { removedForAbsence } from "./absent-removals.ts";
+import { admitPlugins, type PluginDeps } from "./admit-plugins.ts";
 import { Candidates, withAllWorkloads } from "./candidates.ts";
 import { checkDocuments } from "./check-documents.ts";
 import type { Candidate } from "./compile-hosts.ts";
@@ -170,7 +170,8 @@ export class Mesh {
       return err({ code: "invalid_resource", problems });
     }
     const admitted = await admitPlugins(written, request, this.#deps);
-    if (!admitted.ok) return err({ code: "invalid_resource", problems: [...problems, ...admitted.error] });
+    if (!admitted.ok)
+      return err({ code: "invalid_resource", problems: [...problems, ...admitted.error] });
     const documents = admitted.value;
     const remote = await this.#deps.meshSessions?.remoteCapabilities();
     return this.#serial.run(() =>

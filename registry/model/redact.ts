@@ -68,7 +68,8 @@ export function withoutSecrets(
   if (!isMapping(value)) return value;
   return Object.fromEntries(
     Object.entries(value).map(([name, inner]) => {
-      const hides = name !== DRY_RUN && name !== MODULE_DIGESTS && (isHidden || isSecret(name, value));
+      const hides =
+        name !== DRY_RUN && name !== MODULE_DIGESTS && (isHidden || isSecret(name, value));
       const old = isMapping(earlier) ? earlier[name] : undefined;
       return [name, withoutSecrets(inner, old, hides, isRegex(name, value))];
     }),

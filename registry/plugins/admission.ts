@@ -1,7 +1,12 @@
 // The step of an admin's `apply` for plug-ins. It fetches and pins their modules, and starts each
 // script and module once in the sandbox. It runs before the change takes its turn in the write path,
 // so a slow download delays no other change.
-import { digestLine, type ModuleSource, parseModuleUrl, pinnedDigest } from "../../agent/api/extensions/module-source.ts";
+import {
+  digestLine,
+  type ModuleSource,
+  parseModuleUrl,
+  pinnedDigest,
+} from "../../agent/api/extensions/module-source.ts";
 import type { PluginCode } from "../../agent/api/extensions/plugin-code.ts";
 import { pluginCodesOf, withModuleDigests } from "../../agent/api/extensions/plugin-resources.ts";
 import { pathText } from "../../agent/api/parse-resource.ts";
@@ -53,12 +58,19 @@ export class PluginAdmission {
         const line = await this.#admit(code, document);
         if (line.ok) lines.add(line.value);
         else
-          this.#problems.push({ document: titleOf(document), path: pathText(["spec", ...code.path]), reason: line.error, severity: "error" });
+          this.#problems.push({
+            document: titleOf(document),
+            path: pathText(["spec", ...code.path]),
+            reason: line.error,
+            severity: "error",
+          });
       }
       documents.push(withModuleDigests(document, [...lines].filter(Boolean).join("\n")));
     }
     if (this.#problems.length > 0) return err(this.#problems);
-    const fits = this.#modules.size === 0 || (await this.#deps.library.add(this.#modules, this.#request.isDryRun));
+    const fits =
+      this.#modules.size === 0 ||
+      (await this.#deps.library.add(this.#modules, this.#request.isDryRun));
     return fits ? ok(documents) : err([{ path: "", reason: STORE_FULL, severity: "error" }]);
   }
 
@@ -74,12 +86,18 @@ export class PluginAdmission {
     return ok(digestLine(digest, code.module));
   }
 
-  async #moduleOf(source: ModuleSource, document: ResourceDocument): Promise<Result<Uint8Array, string>> {
+  async #moduleOf(
+    source: ModuleSource,
+    document: ResourceDocument,
+  ): Promise<Result<Uint8Array, string>> {
     if (this.#modules.values().reduce((sum, { length }) => sum + length, 0) > STORED_BYTES_MAX)
       return err(`is not fetched, because ${STORE_FULL}`);
     const { isUndo, stored } = this.#request;
     const earlier = isUndo ? document : stored.get(refOf(document));
-    const pin = isUndo || !isAlwaysFetched(source) ? pinnedDigest(earlier?.metadata.annotations, source) : undefined;
+    const pin =
+      isUndo || !isAlwaysFetched(source)
+        ? pinnedDigest(earlier?.metadata.annotations, source)
+        : undefined;
     const sha256 = pin ?? source.sha256;
     const known = pin && (this.#modules.get(pin) ?? (await this.#deps.library.read(pin)));
     // A new URL is fetched even if its `sha256` is stored, so that a stale `sha256` is an error.

@@ -19,7 +19,10 @@ const WASM_MAGIC = "\0asm";
  * `pluginDir` holds the modules of file:// URLs, further CAs in `ca.pem`, and `pull-secrets/`. The
  * error follows the path of the URL's field.
  */
-export async function fetchModule(source: ModuleSource, pluginDir: string | undefined): Promise<Result<Uint8Array, string>> {
+export async function fetchModule(
+  source: ModuleSource,
+  pluginDir: string | undefined,
+): Promise<Result<Uint8Array, string>> {
   try {
     const { bytes, imageDigests } = await fetchBytes(source, pluginDir);
     // Checked first, so that no error reveals the hash or the content of another file.
@@ -28,13 +31,18 @@ export async function fetchModule(source: ModuleSource, pluginDir: string | unde
     const digest = sha256Hex(bytes);
     return !source.sha256 || [digest, ...imageDigests].includes(source.sha256)
       ? ok(bytes)
-      : err(`has the SHA-256 ${digest}, not ${source.sha256}: check the module's origin before you change \`sha256\``);
+      : err(
+          `has the SHA-256 ${digest}, not ${source.sha256}: check the module's origin before you change \`sha256\``,
+        );
   } catch (cause) {
     return err(`cannot be fetched: ${messageOf(cause)}`);
   }
 }
 
-async function fetchBytes(source: ModuleSource, pluginDir: string | undefined): Promise<FetchedModule> {
+async function fetchBytes(
+  source: ModuleSource,
+  pluginDir: string | undefined,
+): Promise<FetchedModule> {
   const parsed = parseModuleUrl(source);
   if (!parsed.ok) throw new Error(`it ${parsed.error}`);
   const location = parsed.value;
@@ -46,9 +54,16 @@ async function fetchBytes(source: ModuleSource, pluginDir: string | undefined): 
     ...(hasCa && { ca: [...rootCertificates, String(await readWithin(pluginDir, "ca.pem"))] }),
   };
   if (location.is === "http")
-    return { bytes: bodyOf(await download(location.url, MODULE_BYTES_MAX, transport), location.url), imageDigests: [] };
+    return {
+      bytes: bodyOf(await download(location.url, MODULE_BYTES_MAX, transport), location.url),
+      imageDigests: [],
+    };
   const { imagePullSecret: secret } = source;
-  return pullImage(location, secret && (await readPullSecret(pluginDir, secret, location.registry)), transport);
+  return pullImage(
+    location,
+    secret && (await readPullSecret(pluginDir, secret, location.registry)),
+    transport,
+  );
 }
 
 /** Reads a regular file. Symbolic links may lead only to other files of the directory. */
@@ -78,10 +93,15 @@ const login = z.object({ auth: z.base64(), username: z.string(), password: z.str
 const dockerConfig = z.object({ auths: z.record(z.string(), login) });
 
 /** Returns `USER:PASSWORD` in base64. A registry receives only the credentials that name it. */
-async function readPullSecret(pluginDir: string | undefined, name: string, registry: string): Promise<string> {
+async function readPullSecret(
+  pluginDir: string | undefined,
+  name: string,
+  registry: string,
+): Promise<string> {
   const file = `pull-secrets/${name}.json`;
   const { auths } = parseJson(await readWithin(pluginDir, file), dockerConfig, file);
-  const hostOf = (key: string): string => apiHostOf(key.replace(/^https:\/\//, "").replace(/\/.*/, ""));
+  const hostOf = (key: string): string =>
+    apiHostOf(key.replace(/^https:\/\//, "").replace(/\/.*/, ""));
   const [, found] = Object.entries(auths).find(([key]) => hostOf(key) === hostOf(registry)) ?? [];
   if (found?.auth) return found.auth;
   if (found?.username === undefined) throw new Error(`${file} has no credentials for ${registry}`);

@@ -8,10 +8,17 @@ import { LUA_MODULE, type PluginConfig } from "../../agent/policy/plugins.ts";
 import { PluginAdmission } from "./admission.ts";
 import { fetchModule } from "./fetch-module.ts";
 
-type Start = (code: PluginConfig["code"], bytes?: Uint8Array) => Promise<Result<PreparedModule, string>>;
+type Start = (
+  code: PluginConfig["code"],
+  bytes?: Uint8Array,
+) => Promise<Result<PreparedModule, string>>;
 
 /** Returns the pinned documents, and their modules by moduleKey(). By default, any file may be read. */
-export async function admitLocally(documents: readonly ResourceDocument[], start: Start, pluginDir = "/") {
+export async function admitLocally(
+  documents: readonly ResourceDocument[],
+  start: Start,
+  pluginDir = "/",
+) {
   const modules = new Map<string, PreparedModule>();
   const admitted = await new PluginAdmission(
     { documents, stored: new Map(), isUndo: false, isDryRun: true },
@@ -20,7 +27,8 @@ export async function admitLocally(documents: readonly ResourceDocument[], start
       fetch: (source) => fetchModule(source, pluginDir),
       async start(code, bytes) {
         const started = await start(code, bytes);
-        if (started.ok) modules.set(bytes === undefined ? LUA_MODULE : sha256Hex(bytes), started.value);
+        if (started.ok)
+          modules.set(bytes === undefined ? LUA_MODULE : sha256Hex(bytes), started.value);
         return started;
       },
     },

@@ -53,12 +53,19 @@ export class ModuleLibrary {
   add(added: ReadonlyMap<string, Uint8Array>, isDryRun: boolean): Promise<boolean> {
     const { store, clock } = this.#deps;
     return this.#writes.run(async () => {
-      const pinned = new Set((await store.state()).resources.flatMap(({ document }) => pinnedModules(document)));
+      const pinned = new Set(
+        (await store.state()).resources.flatMap(({ document }) => pinnedModules(document)),
+      );
       const others = (await store.modules.list()).filter(({ sha256 }) => !added.has(sha256));
-      const sizes = [...others.map(({ size }) => size), ...added.values().map(({ length }) => length)];
+      const sizes = [
+        ...others.map(({ size }) => size),
+        ...added.values().map(({ length }) => length),
+      ];
       let excess = sizes.reduce((sum, size) => sum + size, -this.#bytesMax);
       const evicted = others
-        .filter((one) => !pinned.has(one.sha256) && one.storedAtMs + UNCOMMITTED_MS <= clock.wallMs())
+        .filter(
+          (one) => !pinned.has(one.sha256) && one.storedAtMs + UNCOMMITTED_MS <= clock.wallMs(),
+        )
         .sort((a, b) => a.storedAtMs - b.storedAtMs)
         .filter(({ size }) => {
           excess -= size;
@@ -66,8 +73,8 @@ export class ModuleLibrary {
         });
       if (excess > 0 || isDryRun) return excess <= 0;
       for (const { sha256 } of evicted) await store.modules.remove(sha256);
+      // Writing an unpinned module again renews its age.
       for (const [sha256, bytes] of added)
-        // Writing an unpinned module again renews its age.
         if (!pinned.has(sha256) || (await this.read(sha256)) === undefined)
           await store.modules.write(sha256, bytes, clock.wallMs());
       return true;

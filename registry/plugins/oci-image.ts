@@ -45,7 +45,11 @@ export interface FetchedModule {
 }
 
 /** `basic` is `USER:PASSWORD` in base64. Throws an error for the operator. */
-export async function pullImage(image: ImageReference, basic: string | undefined, transport: Transport): Promise<FetchedModule> {
+export async function pullImage(
+  image: ImageReference,
+  basic: string | undefined,
+  transport: Transport,
+): Promise<FetchedModule> {
   const get = repositoryClient(image, basic, transport);
   const imageDigests: string[] = [];
   const readManifest = async (reference: string) => {
@@ -69,7 +73,8 @@ export async function pullImage(image: ImageReference, basic: string | undefined
     : layer;
   const [file] = await unpackTar(archive, {
     strict: true,
-    filter: ({ name, type, size }) => type === "file" && basename(name) === "plugin.wasm" && size <= MODULE_BYTES_MAX,
+    filter: ({ name, type, size }) =>
+      type === "file" && basename(name) === "plugin.wasm" && size <= MODULE_BYTES_MAX,
   });
   if (file?.data === undefined) throw new Error("the image's last layer has no file plugin.wasm");
   return { bytes: file.data, imageDigests };
@@ -82,13 +87,20 @@ export const apiHostOf = (registry: string): string =>
 function repositoryClient(image: ImageReference, basic: string | undefined, transport: Transport) {
   let credentials = {};
   return async (kind: "manifests" | "blobs", reference: string): Promise<Buffer> => {
-    const url = new URL(`https://${apiHostOf(image.registry)}/v2/${image.repository}/${kind}/${reference}`);
+    const url = new URL(
+      `https://${apiHostOf(image.registry)}/v2/${image.repository}/${kind}/${reference}`,
+    );
     const bytesMax = kind === "blobs" ? LAYER_BYTES_MAX : JSON_BYTES_MAX;
     const send = () => download(url, bytesMax, transport, { accept: ACCEPT, ...credentials });
     let response = await send();
     // A blob's 401 may come from a redirect's target, which must not choose where credentials go.
     if (response.status === 401 && kind === "manifests") {
-      credentials = await authorize(response.headers["www-authenticate"] ?? "", image, basic, transport);
+      credentials = await authorize(
+        response.headers["www-authenticate"] ?? "",
+        image,
+        basic,
+        transport,
+      );
       response = await send();
     }
     if (response.status === 401 || response.status === 403) throw denied(url);
@@ -102,7 +114,12 @@ function repositoryClient(image: ImageReference, basic: string | undefined, tran
 const denied = ({ host }: URL): Error =>
   new Error(`${host} denies access: check the image's name and \`imagePullSecret\``);
 
-async function authorize(challenge: string, { repository }: ImageReference, basic: string | undefined, transport: Transport): Promise<Record<string, string>> {
+async function authorize(
+  challenge: string,
+  { repository }: ImageReference,
+  basic: string | undefined,
+  transport: Transport,
+): Promise<Record<string, string>> {
   const login = basic === undefined ? {} : { authorization: `Basic ${basic}` };
   if (!/^Bearer /i.test(challenge)) return login;
   const url = URL.parse(/\brealm="([^"]*)"/i.exec(challenge)?.[1] ?? "");

@@ -2,8 +2,7 @@
 // server. Reads come from an in-memory replica. Writes use compare-and-set, so a write computed
 // from a stale state fails instead of overwriting. While Consul is unavailable, reads return the
 // last known state and writes are rejected.
-import type { ModuleStore } from "./modules/module-store.ts";
-import { consulModules } from "./modules/consul-modules.ts";
+
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { ConsulExchange } from "./consul-exchange.ts";
 import type { RowChange } from "./consul-pages.ts";
@@ -11,6 +10,8 @@ import { forgetDeadTokens, rowsOfAccess, rowsOfCommit } from "./consul-rows.ts";
 import { ConsulState, type ConsulStoreConfig, type ConsulStoreDeps } from "./consul-state.ts";
 import type { MeshTables } from "./consul-tables.ts";
 import { planJoins } from "./joins.ts";
+import { consulModules } from "./modules/consul-modules.ts";
+import type { ModuleStore } from "./modules/module-store.ts";
 import { Sealer } from "./seal.ts";
 import type {
   Access,
@@ -38,9 +39,13 @@ export class ConsulStore implements Store {
   readonly #state: ConsulState;
   readonly #exchanges: Readonly<Record<ExchangeTopic, ConsulExchange>>;
 
-  private constructor(state: ConsulState, modules: ModuleStore, exchangeOf: (topic: ExchangeTopic) => ConsulExchange) {
+  private constructor(
+    state: ConsulState,
+    modules: ModuleStore,
+    exchangeOf: (topic: ExchangeTopic) => ConsulExchange,
+  ) {
     this.#state = state;
-this.modules = modules;
+    this.modules = modules;
     this.#exchanges = { rollouts: exchangeOf("rollouts"), servers: exchangeOf("servers") };
   }
 
@@ -53,7 +58,7 @@ this.modules = modules;
     const sealer = new Sealer(config.sealKey);
     return new ConsulStore(
       state,
-consulModules(config.prefix, deps.consul),
+      consulModules(config.prefix, deps.consul),
       (topic) => new ConsulExchange(config.prefix, topic, { ...deps, sealer }),
     );
   }

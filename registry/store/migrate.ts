@@ -1,12 +1,13 @@
 // Migrates a mesh atomically from the embedded store to Consul: hosts, resources, operators,
 // tokens, virtual IPs and the audit log. Epoch and version are preserved, so agents continue from
 // the version that they have.
-import { copyModules } from "./modules/module-store.ts";
+
 import { existsSync } from "node:fs";
 import { auditLine } from "./audit-line.ts";
 import type { AdoptedEntry, AuditEntry } from "./consul-audit.ts";
 import { rowsOfMesh } from "./consul-rows.ts";
 import type { ConsulStoreDeps, InitialState } from "./consul-state.ts";
+import { copyModules } from "./modules/module-store.ts";
 import { type ConsulStoreOptions, openConsulStore } from "./open-consul.ts";
 import { embeddedFile, openSqlite } from "./open-embedded.ts";
 import type { AuditRecord, Store } from "./store.ts";

@@ -1,8 +1,7 @@
 // The embedded Store: one SQLite file in WAL mode with synchronous=FULL, so a commit is on disk
 // when it returns. EXCLUSIVE locking makes a second server fail at startup instead of diverging
 // later. node:sqlite is available in both Bun and Deno.
-import type { ModuleStore } from "./modules/module-store.ts";
-import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
+
 import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlite";
 import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
 import { assert } from "../../agent/base/assert.ts";
@@ -10,6 +9,8 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 import { AUDIT_CLASSES, auditClassOf } from "./audit-classes.ts";
 import { CHANGES_START, readAuditLine } from "./audit-line.ts";
 import { planJoins } from "./joins.ts";
+import type { ModuleStore } from "./modules/module-store.ts";
+import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
 import { isBefore, StoreRolledBack } from "./rollback.ts";
 import { SqliteState } from "./sqlite-state.ts";
 import type {
@@ -148,8 +149,8 @@ export class SqliteStore implements Store {
   }
 
   get modules(): ModuleStore {
- return sqliteModules(this.#db, (run) => this.#transaction(run));
-}
+    return sqliteModules(this.#db, (run) => this.#transaction(run));
+  }
 
   position(): Promise<Position> {
     return Promise.resolve(this.#position());

@@ -3,7 +3,6 @@
 // names the version that it was computed from. So servers that share a store never lose each
 // other's changes: on `conflict`, reread and recompute.
 
-import type { ModuleStore } from "./modules/module-store.ts";
 import { groupOf } from "../../agent/api/kinds.ts";
 import type { AuditFilter, AuditRecord } from "../../agent/api/operator/audit.ts";
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
@@ -14,6 +13,7 @@ import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "./audit-classes.ts";
+import type { ModuleStore } from "./modules/module-store.ts";
 
 /**
  * `epoch` rises when the whole state is replaced, and `version` with every change that agents can

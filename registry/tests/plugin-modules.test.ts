@@ -4,7 +4,11 @@ import { spawnSync } from "node:child_process";
 import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { MODULE_DIGESTS, MODULE_PATH, type ModulePart } from "../../agent/api/extensions/module-source.ts";
+import {
+  MODULE_DIGESTS,
+  MODULE_PATH,
+  type ModulePart,
+} from "../../agent/api/extensions/module-source.ts";
 import { pinnedModules } from "../../agent/api/extensions/plugin-resources.ts";
 import { type Kind, typeOf } from "../../agent/api/kinds.ts";
 import type { ApplyResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
@@ -33,7 +37,10 @@ const origin = Bun.serve({
     fetches++;
     const target = { "/moved": "/m", "/loop": "/loop", "/plain": "http://localhost:1/m" }[path];
     if (target !== undefined) return Response.redirect(target);
-    const body = path === "/huge" ? Buffer.alloc(33 * 1_048_576) : { "/m": served, "/cut": first.slice(0, 99), "/page": "<html>" }[path];
+    const body =
+      path === "/huge"
+        ? Buffer.alloc(33 * 1_048_576)
+        : { "/m": served, "/cut": first.slice(0, 99), "/page": "<html>" }[path];
     return new Response(body, { status: body === undefined ? 404 : 200 });
   },
 });
@@ -41,14 +48,32 @@ const url = (path: string): string => `https://localhost:${origin.port}${path}`;
 let server: GroupServer;
 let host: Credentials;
 
-const resource = (kind: Kind, name: string, spec: object, more = {}) => ({ ...typeOf(kind), metadata: { name, ...more }, spec });
+const resource = (kind: Kind, name: string, spec: object, more = {}) => ({
+  ...typeOf(kind),
+  metadata: { name, ...more },
+  spec,
+});
 const apply = (document: object, query = "", operator = server.operator) =>
-  apiRequest<ApplyResponse>(server.registry, "POST", `/v1/apply${query}`, { documents: [document] }, { operator });
+  apiRequest<ApplyResponse>(
+    server.registry,
+    "POST",
+    `/v1/apply${query}`,
+    { documents: [document] },
+    { operator },
+  );
 const wasm = (name: string, spec: object, more = {}) => resource("WasmPlugin", name, spec, more);
 const pinsOf = async (name: string) =>
-  (await server.operate<ListResponse>("GET", `/v1/resources?name=${name}`)).body.resources.flatMap(pinnedModules);
+  (await server.operate<ListResponse>("GET", `/v1/resources?name=${name}`)).body.resources.flatMap(
+    pinnedModules,
+  );
 async function download(bytes: Uint8Array, from = server, as: object = { host }) {
-  const { status, body } = await apiRequest<ModulePart>(from.registry, "POST", MODULE_PATH, { sha256: sha256Hex(bytes), offset: 0 }, as);
+  const { status, body } = await apiRequest<ModulePart>(
+    from.registry,
+    "POST",
+    MODULE_PATH,
+    { sha256: sha256Hex(bytes), offset: 0 },
+    as,
+  );
   return status === 200 ? Buffer.from(body.base64, "base64").equals(bytes) : status;
 }
 async function start(more = {}): Promise<void> {
@@ -66,7 +91,13 @@ beforeAll(async () => {
   spawnSync("mkfifo", [join(pluginDir, "fifo")]);
   await start();
   host = (await server.join(await server.token(), "web-1")).own;
-  await apply(resource("Workload", "web", { hosts: ["web-1"], serviceAccount: "web", process: { uid: 1_234 } }));
+  await apply(
+    resource("Workload", "web", {
+      hosts: ["web-1"],
+      serviceAccount: "web",
+      process: { uid: 1_234 },
+    }),
+  );
 });
 afterAll(async () => {
   await server.close();
@@ -77,9 +108,16 @@ afterAll(async () => {
 test("a module is fetched once, stays pinned when its origin changes, and returns with undo after a restart", async () => {
   expect((await apply(wasm("a", { url: url("/moved") }))).status).toBe(200);
   [served, fetches] = [second, 0];
-  expect((await apply(wasm("a", { url: url("/moved") }))).body.results).toMatchObject([{ change: "unchanged" }]);
-  expect([fetches, await pinsOf("a"), await download(first)]).toEqual([0, [sha256Hex(first)], true]);
-  const { version } = (await apply(wasm("a", { url: url("/moved"), imagePullPolicy: "Always" }))).body;
+  expect((await apply(wasm("a", { url: url("/moved") }))).body.results).toMatchObject([
+    { change: "unchanged" },
+  ]);
+  expect([fetches, await pinsOf("a"), await download(first)]).toEqual([
+    0,
+    [sha256Hex(first)],
+    true,
+  ]);
+  const { version } = (await apply(wasm("a", { url: url("/moved"), imagePullPolicy: "Always" })))
+    .body;
   expect([await download(first), await download(second)]).toEqual([404, true]);
   await server.close();
   await start();
@@ -91,15 +129,26 @@ test("a module is fetched once, stays pinned when its origin changes, and return
 test("a host gets no module of another namespace, also not through a forged annotation", async () => {
   await apply(wasm("b", { url: `file://${pluginDir}/m.wasm` }, { namespace: "other" }));
   const annotations = { [MODULE_DIGESTS]: `${sha256Hex(second)} "x"` };
-  expect((await apply(resource("AuthorizationPolicy", "forged", {}, { annotations }))).status).toBe(200);
-  expect([await pinsOf("b"), await download(second), await download(first, server, {})]).toEqual([[sha256Hex(second)], 404, 401]);
+  expect((await apply(resource("AuthorizationPolicy", "forged", {}, { annotations }))).status).toBe(
+    200,
+  );
+  expect([await pinsOf("b"), await download(second), await download(first, server, {})]).toEqual([
+    [sha256Hex(second)],
+    404,
+    401,
+  ]);
 });
 
 test("a writer can neither install a plug-in nor make the server fetch a URL", async () => {
-  const made = await server.operate<{ token: string }>("POST", "/v1/operators", { name: "w", roles: ["write:default"] });
+  const made = await server.operate<{ token: string }>("POST", "/v1/operators", {
+    name: "w",
+    roles: ["write:default"],
+  });
   fetches = 0;
   expect((await apply(wasm("c", { url: url("/m") }), "", made.body.token)).status).toBe(403);
-  expect((await apply(wasm("c", { url: url("/m") }), "?dryRun=1", made.body.token)).status).toBe(200);
+  expect((await apply(wasm("c", { url: url("/m") }), "?dryRun=1", made.body.token)).status).toBe(
+    200,
+  );
   expect(fetches).toBe(0);
 });
 
@@ -117,36 +166,69 @@ test.each([
   ["regular file", { url: `file://${pluginDir}/fifo` }],
 ])("a dry run rejects a module with `%s`", async (reason, spec) => {
   const { body } = await apply(wasm("bad", spec), "?dryRun=1");
-  expect(body.error.problems).toMatchObject([{ path: "spec.url", reason: expect.stringContaining(reason) }]);
+  expect(body.error.problems).toMatchObject([
+    { path: "spec.url", reason: expect.stringContaining(reason) },
+  ]);
 });
 
 test("apply rejects a script with the line of its error", async () => {
-  const { body } = await apply(resource("TrafficExtension", "bad", { lua: { inlineCode: "local a\nlocal b = = 1\n" } }));
-  expect(body.error.problems).toMatchObject([{ path: "spec.lua.inlineCode", reason: expect.stringContaining("line 2 of the script (`local b = = 1`)") }]);
+  const { body } = await apply(
+    resource("TrafficExtension", "bad", { lua: { inlineCode: "local a\nlocal b = = 1\n" } }),
+  );
+  expect(body.error.problems).toMatchObject([
+    {
+      path: "spec.lua.inlineCode",
+      reason: expect.stringContaining("line 2 of the script (`local b = = 1`)"),
+    },
+  ]);
 });
 
 test("apply warns about TCP ports, and about a mesh-wide selector that writers can avoid", async () => {
   const services = [{ name: "db", ports: [{ port: 5_432, protocol: "TCP" }] }];
-  await apply(resource("Workload", "db", { hosts: ["web-1"], serviceAccount: "web", process: { uid: 99 }, services }, { labels: { app: "db" } }));
-  const plugin = wasm("wide", { url: url("/m"), selector: { matchLabels: { app: "db" } } }, { namespace: "istio-system" });
-  expect(JSON.stringify((await apply(plugin, "?dryRun=1")).body.warnings)).toMatch(/writers can change.*does not see port 5432/);
+  await apply(
+    resource(
+      "Workload",
+      "db",
+      { hosts: ["web-1"], serviceAccount: "web", process: { uid: 99 }, services },
+      { labels: { app: "db" } },
+    ),
+  );
+  const plugin = wasm(
+    "wide",
+    { url: url("/m"), selector: { matchLabels: { app: "db" } } },
+    { namespace: "istio-system" },
+  );
+  expect(JSON.stringify((await apply(plugin, "?dryRun=1")).body.warnings)).toMatch(
+    /writers can change.*does not see port 5432/,
+  );
 });
 
-fullTierTest()("modules move to Consul with the mesh, and every server there serves them", async () => {
-  const consul = await TestConsul.start();
-  const more = { consul: { url: consul.url } };
-  await server.close();
-  await migrateServer({ stateDir, registry: "consul", consulAddress: consul.url, trustDomain: "mesh.test" });
-  await start(more);
-  cpSync(join(stateDir, "ca"), join(root, "two/ca"), { recursive: true });
-  const other = await GroupServer.start(join(root, "two"), more);
-  try {
-    expect(await download(first, other)).toBe(true);
-    served = await pluginModule(onHeaders("nop"));
-    await apply(wasm("later", { url: url("/m") }));
-    await eventually("the other server has the module", async () => (await download(served, other)) === true);
-  } finally {
-    await other.close();
-    await consul.stop();
-  }
-});
+fullTierTest()(
+  "modules move to Consul with the mesh, and every server there serves them",
+  async () => {
+    const consul = await TestConsul.start();
+    const more = { consul: { url: consul.url } };
+    await server.close();
+    await migrateServer({
+      stateDir,
+      registry: "consul",
+      consulAddress: consul.url,
+      trustDomain: "mesh.test",
+    });
+    await start(more);
+    cpSync(join(stateDir, "ca"), join(root, "two/ca"), { recursive: true });
+    const other = await GroupServer.start(join(root, "two"), more);
+    try {
+      expect(await download(first, other)).toBe(true);
+      served = await pluginModule(onHeaders("nop"));
+      await apply(wasm("later", { url: url("/m") }));
+      await eventually(
+        "the other server has the module",
+        async () => (await download(served, other)) === true,
+      );
+    } finally {
+      await other.close();
+      await consul.stop();
+    }
+  },
+);

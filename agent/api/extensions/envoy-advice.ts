@@ -27,7 +27,10 @@ const FILTERS: readonly Advice[] = [
     /extauthz/,
     "write an AuthorizationPolicy with `action: CUSTOM`, and its provider in the MeshConfig",
   ],
-  [/network\.(?:local)?ratelimit/, "a RateLimit counts no TCP connections. Write `maxConnections` in a DestinationRule"],
+  [
+    /network\.(?:local)?ratelimit/,
+    "a RateLimit counts no TCP connections. Write `maxConnections` in a DestinationRule",
+  ],
   [/"ratelimits"|localratelimit|http\.ratelimit|envoy\.ratelimit/, "write a RateLimit"],
   [/jwtauthn/, "write a RequestAuthentication"],
   [/filters\.(?:http|network)\.rbac/, "write an AuthorizationPolicy"],
@@ -62,7 +65,7 @@ const SETTINGS: readonly Advice[] = [
 
 /** The reason for which a patch is rejected, to follow its path. */
 export function rejectionOf(written: unknown): string {
-const advice = adviceFor(written);
+  const advice = adviceFor(written);
   const root = new ProtoMessage(written);
   const patch = root.message("patch");
   const value = patch.message("value");

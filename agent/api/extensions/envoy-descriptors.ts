@@ -26,8 +26,11 @@ const OPERATION_FIELDS = new Map<unknown, keyof Operation>([
 export function readDescriptor(rateLimit: ProtoMessage, scope: Operation): Descriptor {
   const operation = { ...scope };
   const entries = rateLimit.list("actions").flatMap((action): DescriptorEntry[] => {
-    if (action.value("remote_address") !== undefined) return [{ key: "remote_address", address: true }];
-    const kind = ["request_headers", "generic_key", "header_value_match"].find((one) => action.has(one));
+    if (action.value("remote_address") !== undefined)
+      return [{ key: "remote_address", address: true }];
+    const kind = ["request_headers", "generic_key", "header_value_match"].find((one) =>
+      action.has(one),
+    );
     if (kind === undefined) return [];
     const fields = action.message(kind);
     const key = fields.text("descriptor_key") ?? (kind === "generic_key" ? kind : "header_match");
@@ -43,13 +46,18 @@ function readHeaderMatch(header: ProtoMessage): Operation {
   const field = OPERATION_FIELDS.get(header.text("name"));
   if (field === undefined) return header.reject("name", "has no equivalent") ?? {};
   const match = header.message("string_match");
-  const [exact, prefix, suffix] = ["exact", "prefix", "suffix"].map((how) => match.text(how) ?? header.text(`${how}_match`));
+  const [exact, prefix, suffix] = ["exact", "prefix", "suffix"].map(
+    (how) => match.text(how) ?? header.text(`${how}_match`),
+  );
   const pattern = exact ?? (prefix && `${prefix}*`) ?? (suffix && `*${suffix}`);
   return pattern ? { [field]: [pattern] } : {};
 }
 
 /** The requests that produce the entries of a local limit's descriptor. Undefined: no operation selects them. */
-export function operationOfEntries(wanted: readonly ProtoMessage[], descriptors: readonly Descriptor[]): Operation | undefined {
+export function operationOfEntries(
+  wanted: readonly ProtoMessage[],
+  descriptors: readonly Descriptor[],
+): Operation | undefined {
   const pairs = wanted.map((one) => ({ key: one.text("key"), value: one.text("value") }));
   for (const { operation, entries } of descriptors) {
     const parts = entries.map((entry, i) => {
@@ -58,7 +66,8 @@ export function operationOfEntries(wanted: readonly ProtoMessage[], descriptors:
       if (key !== entry.key || value === undefined) return undefined;
       return value === entry.value ? {} : field && { [field]: [value] };
     });
-    if (parts.length === pairs.length && parts.every(Boolean)) return Object.assign({}, operation, ...parts);
+    if (parts.length === pairs.length && parts.every(Boolean))
+      return Object.assign({}, operation, ...parts);
   }
   return undefined;
 }

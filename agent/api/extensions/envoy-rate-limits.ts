@@ -5,7 +5,12 @@ import { stringify } from "yaml";
 import { typeOf } from "../kinds.ts";
 import { canonicalJson } from "../resource.ts";
 import { ROOT_NAMESPACE } from "../schema/constants.ts";
-import { type Descriptor, type Operation, operationOfEntries, readDescriptor } from "./envoy-descriptors.ts";
+import {
+  type Descriptor,
+  type Operation,
+  operationOfEntries,
+  readDescriptor,
+} from "./envoy-descriptors.ts";
 import { readPatches } from "./envoy-patches.ts";
 import { ProtoMessage } from "./proto-json.ts";
 
@@ -27,7 +32,9 @@ interface LimitPatch {
  * Returns a RateLimit in YAML for each set of workloads that these EnvoyFilters limit, with the first
  * of its filters. One limit often spans two EnvoyFilters. The documents need not be valid.
  */
-export function equivalentRateLimits<T extends { readonly document: unknown }>(filters: readonly T[]): (readonly [first: T, yaml: string])[] {
+export function equivalentRateLimits<T extends { readonly document: unknown }>(
+  filters: readonly T[],
+): (readonly [first: T, yaml: string])[] {
   const limiting = filters
     .map((origin) => ({ origin, ...readFilter(origin.document) }))
     .filter(({ patches }) => patches.flatMap(readLimitPatch).length > 0);
@@ -55,11 +62,16 @@ function translate(own: Filter, group: readonly Filter[]): string {
     external: global && externalLimit(global, descriptors),
   };
   const metadata = { name: own.name, namespace: own.namespace };
-  const documents = [{ ...typeOf("RateLimit"), metadata, spec }, ...(global ? [meshConfig(global, written, notes)] : [])];
+  const documents = [
+    { ...typeOf("RateLimit"), metadata, spec },
+    ...(global ? [meshConfig(global, written, notes)] : []),
+  ];
   for (const { root } of patches)
     for (const path of [...root.unread(), ...root.findings.map((one) => one.path)])
       notes.add(`Not translated: ${path.join(".").replace(/[^ -~]/g, "?")}`);
-  const yaml = documents.map((one) => stringify(one, { aliasDuplicateObjects: false })).join("---\n");
+  const yaml = documents
+    .map((one) => stringify(one, { aliasDuplicateObjects: false }))
+    .join("---\n");
   return [...[...notes].map((note) => `# ${note}`), yaml.trimEnd()].join("\n");
 }
 
@@ -85,13 +97,22 @@ function readLimitPatch(written: unknown): LimitPatch[] {
   if (root.text("apply_to") === "NETWORK_FILTER" || patch.text("operation") === "REMOVE") return [];
   const scope = readScope(root.message("match"));
   const perRoute = value.message("typed_per_filter_config");
-  const { type, message } = perRoute.has(LOCAL_FILTER) ? perRoute.any(LOCAL_FILTER) : value.any("typed_config");
-  const isLocal = value.text("name") === LOCAL_FILTER || type.endsWith(".http.local_ratelimit.v3.LocalRateLimit");
+  const { type, message } = perRoute.has(LOCAL_FILTER)
+    ? perRoute.any(LOCAL_FILTER)
+    : value.any("typed_config");
+  const isLocal =
+    value.text("name") === LOCAL_FILTER || type.endsWith(".http.local_ratelimit.v3.LocalRateLimit");
   const global = GLOBAL_TYPE.test(type) ? message : undefined;
-  const actions = [value, value.message("route"), message].flatMap((one) => one.list("rate_limits"));
-  const descriptors = actions.map((one) => readDescriptor(one, scope)).filter(({ entries }) => entries.length > 0);
+  const actions = [value, value.message("route"), message].flatMap((one) =>
+    one.list("rate_limits"),
+  );
+  const descriptors = actions
+    .map((one) => readDescriptor(one, scope))
+    .filter(({ entries }) => entries.length > 0);
   message.text("stat_prefix");
-  return isLocal || global || actions.length > 0 ? [{ root, scope, local: isLocal ? message : undefined, global, descriptors }] : [];
+  return isLocal || global || actions.length > 0
+    ? [{ root, scope, local: isLocal ? message : undefined, global, descriptors }]
+    : [];
 }
 
 function readScope(match: ProtoMessage): Operation {
@@ -107,19 +128,31 @@ function readScope(match: ProtoMessage): Operation {
   const [, domain = "*", number] = /^(?:inbound\|http\||(.+):)(\d+)$/.exec(name) ?? [name, name];
   const port = listener.count("port_number") ?? routes.count("port_number") ?? number;
   return {
-    ...(domain === "*" ? {} : { hosts: domain.startsWith("*") ? [domain] : [domain, `${domain}:*`] }),
+    ...(domain === "*"
+      ? {}
+      : { hosts: domain.startsWith("*") ? [domain] : [domain, `${domain}:*`] }),
     ...(port ? { ports: [String(port)] } : {}),
   };
 }
 
-const toOf = (operation: Operation) => (Object.keys(operation).length === 0 ? undefined : [{ operation }]);
-const headersOf = (filter: ProtoMessage) => filter.text("enable_x_ratelimit_headers") === "DRAFT_VERSION_03" || undefined;
+const toOf = (operation: Operation) =>
+  Object.keys(operation).length === 0 ? undefined : [{ operation }];
+const headersOf = (filter: ProtoMessage) =>
+  filter.text("enable_x_ratelimit_headers") === "DRAFT_VERSION_03" || undefined;
 
-function localLimits(filter: ProtoMessage, scope: Operation, descriptors: readonly Descriptor[], notes: Set<string>) {
+function localLimits(
+  filter: ProtoMessage,
+  scope: Operation,
+  descriptors: readonly Descriptor[],
+  notes: Set<string>,
+) {
   if (!filter.has("token_bucket")) return [];
-  const share = shareOf(filter.message("filter_enabled")) * shareOf(filter.message("filter_enforced"));
+  const share =
+    shareOf(filter.message("filter_enabled")) * shareOf(filter.message("filter_enforced"));
   if (share < 1)
-    notes.add(`Envoy enforces this limit for ${share * 100} % of requests (filter_enabled, filter_enforced). Remove dryRun to enforce it for all.`);
+    notes.add(
+      `Envoy enforces this limit for ${share * 100} % of requests (filter_enabled, filter_enforced). Remove dryRun to enforce it for all.`,
+    );
   const limitOf = (holder: ProtoMessage, operation: Operation) => {
     const bucket = holder.message("token_bucket");
     return {
@@ -144,7 +177,8 @@ const DENOMINATORS = { HUNDRED: 100, TEN_THOUSAND: 10_000, MILLION: 1_000_000 };
 function shareOf(percent: ProtoMessage): number {
   percent.text("runtime_key");
   const fraction = percent.message("default_value");
-  const denominator = fraction.oneOf("denominator", ["HUNDRED", "TEN_THOUSAND", "MILLION"]) ?? "HUNDRED";
+  const denominator =
+    fraction.oneOf("denominator", ["HUNDRED", "TEN_THOUSAND", "MILLION"]) ?? "HUNDRED";
   return Math.min(1, (fraction.count("numerator") ?? 0) / DENOMINATORS[denominator]);
 }
 
@@ -159,10 +193,16 @@ function meshConfig(filter: ProtoMessage, patches: readonly unknown[], notes: Se
   const service = filter.message("rate_limit_service");
   service.text("transport_api_version");
   const cluster = service.message("grpc_service").message("envoy_grpc").text("cluster_name") ?? "";
-  const added = readPatches(patches).patches.filter((one) => one.is === "cluster").find(({ name }) => name === cluster);
-  const [, port = added?.port, host = added?.host] = /^outbound\|(\d+)\|[^|]*\|(.+)$/.exec(cluster) ?? [];
-  notes.add("Add the provider to your MeshConfig, if you have one. `limits` with `scope: MESH` need no such service.");
-  if (host === undefined) notes.add("Set the provider's service and port: its cluster is defined elsewhere.");
+  const added = readPatches(patches)
+    .patches.filter((one) => one.is === "cluster")
+    .find(({ name }) => name === cluster);
+  const [, port = added?.port, host = added?.host] =
+    /^outbound\|(\d+)\|[^|]*\|(.+)$/.exec(cluster) ?? [];
+  notes.add(
+    "Add the provider to your MeshConfig, if you have one. `limits` with `scope: MESH` need no such service.",
+  );
+  if (host === undefined)
+    notes.add("Set the provider's service and port: its cluster is defined elsewhere.");
   const envoyRateLimit = {
     service: host ?? PROVIDER,
     port: Number(port ?? 8081),

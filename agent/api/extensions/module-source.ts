@@ -55,9 +55,7 @@ export function parseModuleUrl({
 function parseImage(text: string): Result<ImageReference, string> {
   const [, registry = "", repository, tag, digest] = IMAGE.exec(text.replace("oci://", "")) ?? [];
   return repository === undefined || !/[.:]|^localhost$/.test(registry)
-    ? err(
-        "must name an image with its registry, such as oci://registry.example.com/team/auth:1.0",
-      )
+    ? err("must name an image with its registry, such as oci://registry.example.com/team/auth:1.0")
     : ok({ is: "oci", registry, repository, reference: digest ?? tag ?? "latest" });
 }
 

@@ -1,8 +1,9 @@
 // Reads the plug-ins of a valid TrafficExtension, WasmPlugin or EnvoyFilter. It loads no schema.
-import { MODULE_DIGESTS, pinnedDigests } from "./module-source.ts";
+
 import { canonicalJson, specOf } from "../resource.ts";
 import type { ResourceDocument } from "../schema/document.ts";
 import { readPatches } from "./envoy-patches.ts";
+import { MODULE_DIGESTS, pinnedDigests } from "./module-source.ts";
 import type { PluginCode, SpecPath } from "./plugin-code.ts";
 import type { TrafficExtensionSpec, WasmSpec } from "./traffic-extension.ts";
 
@@ -27,7 +28,10 @@ export function withModuleDigests(document: ResourceDocument, lines = ""): Resou
   if (!PLUGIN_KINDS.includes(document.kind)) return document;
   const { annotations: { [MODULE_DIGESTS]: _, ...others } = {}, ...metadata } = document.metadata;
   const annotations = lines === "" ? others : { ...others, [MODULE_DIGESTS]: lines };
-  return { ...document, metadata: Object.keys(annotations).length === 0 ? metadata : { ...metadata, annotations } };
+  return {
+    ...document,
+    metadata: Object.keys(annotations).length === 0 ? metadata : { ...metadata, annotations },
+  };
 }
 
 export function extensionCode(spec: TrafficExtensionSpec | WasmSpec): PluginCode {

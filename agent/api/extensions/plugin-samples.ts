@@ -4,7 +4,9 @@ import { fields, nonEmptyList } from "../schema/schema-parts.ts";
 
 const scalar = z.union([z.string(), z.number(), z.boolean()]);
 /** A list stands for several header lines. */
-const headers = z.record(z.string().regex(/^[\w!#$%&'*+.^`|~-]+$/), z.union([scalar, z.array(scalar)])).optional();
+const headers = z
+  .record(z.string().regex(/^[\w!#$%&'*+.^`|~-]+$/), z.union([scalar, z.array(scalar)]))
+  .optional();
 const text = z.string().optional();
 const status = z.int().min(200).max(599).optional();
 const message = { headers, body: text, trailers: headers };

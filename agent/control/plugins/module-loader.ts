@@ -1,11 +1,20 @@
 // Loads a plug-in's module from the state directory, or else from a config server. Bytes from either
 // are used only if they have the SHA-256 that the signed configuration pins.
-import { MODULE_PART_BYTES, MODULE_PATH, type ModulePart, SHA256 } from "../../api/extensions/module-source.ts";
+import {
+  MODULE_PART_BYTES,
+  MODULE_PATH,
+  type ModulePart,
+  SHA256,
+} from "../../api/extensions/module-source.ts";
 import type { Timers } from "../../base/clock.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { StateFiles } from "../../io/state-files.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
-import { MODULE_BYTES_MAX, type PreparedModule, prepareModule } from "../../plugin/sandbox/module.ts";
+import {
+  MODULE_BYTES_MAX,
+  type PreparedModule,
+  prepareModule,
+} from "../../plugin/sandbox/module.ts";
 import { LUA_MODULE } from "../../policy/plugins.ts";
 import type { ServerClient } from "../client/server-client.ts";
 
@@ -31,7 +40,8 @@ export class ModuleLoader {
   /** `key` comes from moduleKey(). */
   async load(key: string): Promise<Result<PreparedModule, string>> {
     const { files, timers } = this.#deps;
-    if (key === LUA_MODULE) return ok(await (await import("../../plugin/lua/interpreter.ts")).prepareLua(timers));
+    if (key === LUA_MODULE)
+      return ok(await (await import("../../plugin/lua/interpreter.ts")).prepareLua(timers));
     if (!SHA256.test(key)) return err("its resource pins no module");
     const path = `${DIRECTORY}/${key}`;
     const text = await files.read(path, 2 * MODULE_BYTES_MAX).catch(() => undefined);
@@ -50,16 +60,23 @@ export class ModuleLoader {
     this.#partial.set(sha256, parts);
     for (let size = MODULE_BYTES_MAX; parts.length * MODULE_PART_BYTES < size; ) {
       const index = parts.length;
-      const response = await client.post(MODULE_PATH, { sha256, offset: index * MODULE_PART_BYTES });
+      const response = await client.post(MODULE_PATH, {
+        sha256,
+        offset: index * MODULE_PART_BYTES,
+      });
       if (!response.ok)
-        return err(`the download of its module failed: ${"reason" in response.error ? response.error.reason : response.error.message}`);
+        return err(
+          `the download of its module failed: ${"reason" in response.error ? response.error.reason : response.error.message}`,
+        );
       const part = response.value as Partial<ModulePart> | null;
       parts[index] = Buffer.from(String(part?.base64), "base64");
       size = Math.min(size, Number(part?.size));
     }
     this.#partial.delete(sha256);
     const bytes = Buffer.concat(parts);
-    return sha256Hex(bytes) === sha256 ? ok(bytes) : err("the config server sent a module with another SHA-256");
+    return sha256Hex(bytes) === sha256
+      ? ok(bytes)
+      : err("the config server sent a module with another SHA-256");
   }
 
   /** Removes all other modules from the disk. */

@@ -39,7 +39,8 @@ function agentWith(available: Set<string>) {
     isSnapshotStored: () => state.isStored,
     republish,
     loader: {
-      load: async ([digit = ""]) => (available.has(digit) ? ok({} as PreparedModule) : err("no server")),
+      load: async ([digit = ""]) =>
+        available.has(digit) ? ok({} as PreparedModule) : err("no server"),
       async retain(isUsed) {
         state.retained = [..."ab"].filter((digit) => isUsed(digit.repeat(64))).join();
       },
@@ -61,7 +62,9 @@ test("a changed plug-in runs its previous code until its module arrives, and del
   await Promise.all([activate(snapshotOf("p", "b")), pass(MODULE_WAIT_MS)]);
   await activate(snapshotOf("p", "b"));
   expect(state.served).toBe("a of a");
-  expect(modules.warnings).toMatchObject([{ message: "plug-in default/p cannot run, so its previous code runs: no server" }]);
+  expect(modules.warnings).toMatchObject([
+    { message: "plug-in default/p cannot run, so its previous code runs: no server" },
+  ]);
   available.add("b");
   await pass(MODULE_WAIT_MS);
   expect([state.served, modules.warnings]).toEqual(["b of b", []]);
@@ -87,9 +90,19 @@ test("an agent uses a module from the server or the disk only if it has the pinn
   const real = Buffer.from(await headersModule());
   const forged = Buffer.from(real.toString("latin1").replace("denied", "forged"), "latin1");
   const loaderOf = (sent: Buffer) =>
-    new ModuleLoader({ files, timers, client: () => ({ post: async () => ok({ size: sent.length, base64: sent.toString("base64") }) }) });
+    new ModuleLoader({
+      files,
+      timers,
+      client: () => ({
+        post: async () => ok({ size: sent.length, base64: sent.toString("base64") }),
+      }),
+    });
   const loads = async (sent: Buffer) => (await loaderOf(sent).load(sha256Hex(real))).ok;
-  expect([await loads(forged), await loads(real), await loads(forged)]).toEqual([false, true, true]);
+  expect([await loads(forged), await loads(real), await loads(forged)]).toEqual([
+    false,
+    true,
+    true,
+  ]);
   await files.flush();
   writeFileSync(join(directory, "plugin-modules", sha256Hex(real)), forged.toString("base64"));
   expect([await loads(forged), await loads(real)]).toEqual([false, true]);

@@ -44,7 +44,8 @@ interface Entry {
 
 const pluginsOf = (snapshot: Snapshot | undefined): PluginConfig[] =>
   snapshot?.workloads.flatMap(({ plugins }) => plugins ?? []) ?? [];
-const keysOf = (plugins: readonly PluginConfig[]) => new Set(plugins.map(({ code }) => moduleKey(code)));
+const keysOf = (plugins: readonly PluginConfig[]) =>
+  new Set(plugins.map(({ code }) => moduleKey(code)));
 
 export class PluginModules {
   readonly #deps: ModulesDeps;
@@ -83,10 +84,12 @@ export class PluginModules {
       if (this.#entries.get(key) !== entry) return;
       if (loaded.ok) {
         entry.module = loaded.value;
-        if (this.#compiled && keysOf(pluginsOf(this.#compiled)).has(key)) this.#deps.republish(this.#compiled);
+        if (this.#compiled && keysOf(pluginsOf(this.#compiled)).has(key))
+          this.#deps.republish(this.#compiled);
         return;
       }
-      if (count === AWAITED_ATTEMPTS) log.error("cannot load a plug-in; retrying", { module: key, reason: loaded.error });
+      if (count === AWAITED_ATTEMPTS)
+        log.error("cannot load a plug-in; retrying", { module: key, reason: loaded.error });
       entry.failure = loaded.error;
       entry.retry = timers.after(backoff.nextMs(), () => void attempt(count + 1));
     };
@@ -99,8 +102,13 @@ export class PluginModules {
   resolve(snapshot: Snapshot): ThreadSnapshot {
     const workloads = snapshot.workloads.map((workload) => {
       if (workload.plugins === undefined) return workload;
-      const before = this.#served?.workloads.find(({ name, namespace }) => name === workload.name && namespace === workload.namespace);
-      return { ...workload, plugins: workload.plugins.map((one) => this.#runnable(one, before?.plugins)) };
+      const before = this.#served?.workloads.find(
+        ({ name, namespace }) => name === workload.name && namespace === workload.namespace,
+      );
+      return {
+        ...workload,
+        plugins: workload.plugins.map((one) => this.#runnable(one, before?.plugins)),
+      };
     });
     this.#compiled = snapshot;
     this.#served = { ...snapshot, workloads };
@@ -134,19 +142,24 @@ export class PluginModules {
       if (!this.#deps.isSnapshotStored()) return this.#scheduleSweep();
       loader
         .retain((key) => this.#entries.has(key))
-        .catch((cause: unknown) => log.warn("cannot remove unused Wasm modules", { cause: messageOf(cause) }));
+        .catch((cause: unknown) =>
+          log.warn("cannot remove unused Wasm modules", { cause: messageOf(cause) }),
+        );
     });
   }
 
   onUnavailable(report: PluginUnavailable): void {
     const atMs = this.#deps.clock.nowMs();
-    for (const [name, old] of this.#failures) if (old.atMs + FAILURE_SHOWN_MS < atMs) this.#failures.delete(name);
+    for (const [name, old] of this.#failures)
+      if (old.atMs + FAILURE_SHOWN_MS < atMs) this.#failures.delete(name);
     this.#failures.set(report.name, { ...report, atMs });
   }
 
   get warnings(): AgentWarning[] {
     const served = pluginsOf(this.#served);
-    const all = pluginsOf(this.#compiled).flatMap((plugin, i) => this.#warningOf(plugin, served[i] !== plugin) ?? []);
+    const all = pluginsOf(this.#compiled).flatMap(
+      (plugin, i) => this.#warningOf(plugin, served[i] !== plugin) ?? [],
+    );
     return [...new Map(all.map((one) => [one.message, one])).values()];
   }
 
@@ -163,8 +176,12 @@ export class PluginModules {
         "check the connection to the config server, or apply the resource again; the agent retries by itself",
       );
     const failure = this.#failures.get(plugin.name);
-    return failure?.revision === plugin.revision && this.#deps.clock.nowMs() < failure.atMs + FAILURE_SHOWN_MS
-      ? warning(failure.reason, "read the agent's log, and reproduce the failure with `meshctl plugin test`")
+    return failure?.revision === plugin.revision &&
+      this.#deps.clock.nowMs() < failure.atMs + FAILURE_SHOWN_MS
+      ? warning(
+          failure.reason,
+          "read the agent's log, and reproduce the failure with `meshctl plugin test`",
+        )
       : undefined;
   }
 

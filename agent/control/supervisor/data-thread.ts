@@ -1,7 +1,5 @@
 // The main thread's record of one data thread, and the dependencies of data-threads.ts.
 
-import type { PluginUnavailable, ThreadSnapshot } from "./thread-messages.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Clock, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { ThreadCalls } from "../../observe/logs/taps.ts";
@@ -12,6 +10,7 @@ import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
 import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 import type { LogDestination } from "../../policy/telemetry.ts";
 import type { ScaledThread } from "./autoscaler.ts";
 import type { HandoverFromThread } from "./handover-messages.ts";
@@ -19,9 +18,11 @@ import { SnapshotFeed } from "./snapshot-feed.ts";
 import { StallDetector } from "./stall-detector.ts";
 import type {
   HeartbeatEvent,
+  PluginUnavailable,
   ThreadConfig,
   ThreadEvents,
   ThreadHandle,
+  ThreadSnapshot,
 } from "./thread-messages.ts";
 
 export interface DataThreadsDeps {
@@ -50,7 +51,12 @@ export interface DataThreadsDeps {
   };
   /** See agent/control/plugins/plugin-modules.ts. It has a value once a snapshot has had a plug-in. */
   readonly plugins?: {
-    readonly value: { resolve(snapshot: Snapshot): ThreadSnapshot; onUnavailable(report: PluginUnavailable): void } | undefined;
+    readonly value:
+      | {
+          resolve(snapshot: Snapshot): ThreadSnapshot;
+          onUnavailable(report: PluginUnavailable): void;
+        }
+      | undefined;
   };
   /** Keys of JWT issuers: agent/control/identity/jwks-refresher.ts. */
   readonly issuerKeys: {

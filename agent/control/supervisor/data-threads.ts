@@ -271,8 +271,8 @@ export class DataThreads {
         this.#deps.names.used(message.name);
         return;
       case "plugin_unavailable":
-this.#deps.plugins?.value?.onUnavailable(message);
-return;
+        this.#deps.plugins?.value?.onUnavailable(message);
+        return;
       case "host_lost":
         this.#deps.onHostLost(message.host);
         return;
@@ -355,7 +355,7 @@ return;
     for (const thread of this.#threads) thread.handle.send({ type: "keys", keys });
   }
   setSnapshot(compiled: Snapshot): void {
-const snapshot = this.#deps.plugins?.value?.resolve(compiled) ?? compiled;
+    const snapshot = this.#deps.plugins?.value?.resolve(compiled) ?? compiled;
     this.#snapshot = snapshot;
     for (const thread of this.#threads) thread.feed.offer(snapshot);
   }

@@ -1,8 +1,6 @@
 // The messages between the main thread and a data thread, and a data thread's startup
 // configuration.
 
-import type { PreparedModule } from "../../plugin/sandbox/module.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
 import type { RecordingQuery } from "../../api/session/recordings.ts";
 import type { Tap } from "../../api/session/taps.ts";
 import type { LogFields } from "../../base/log.ts";
@@ -21,10 +19,12 @@ import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 import type { ThreadResources } from "../../os/sys/ffi.ts";
 import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
 import type { HeartbeatPorts } from "../../os/udp/heartbeat-sockets.ts";
+import type { PreparedModule } from "../../plugin/sandbox/module.ts";
 import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
 import type { SnapshotPiece } from "../../policy/lookup/snapshot-chunks.ts";
 import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Collector, LogDestination } from "../../policy/telemetry.ts";
 import type { HttpOptions } from "../state/options.ts";
 import type { HandoverFromThread, HandoverToThread } from "./handover-messages.ts";

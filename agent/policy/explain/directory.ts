@@ -145,7 +145,12 @@ function oneIdentity(
     const identities = [...new Set(workloads.map((one) => principalOf(one.identity) ?? ""))];
     return err(ambiguous(text, names.length > 1 ? names : identities));
   }
-  return ok({ identity, address: addressOf(directory, first), host: first.hosts[0], workload: first });
+  return ok({
+    identity,
+    address: addressOf(directory, first),
+    host: first.hosts[0],
+    workload: first,
+  });
 }
 
 const addressOf = ({ hosts }: Directory, workload: KnownWorkload): string | undefined =>

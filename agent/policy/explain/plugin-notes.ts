@@ -17,11 +17,20 @@ interface Call {
   readonly authority: string | undefined;
 }
 
-export function pluginNotes(workload: LocalWorkload | undefined, listener: PluginMatch["listener"], call: Call): string[] {
+export function pluginNotes(
+  workload: LocalWorkload | undefined,
+  listener: PluginMatch["listener"],
+  call: Call,
+): string[] {
   return (workload?.plugins ?? [])
-    .filter((one) => matchesListener(one, listener, call.port) && isInScope(one.scope ?? {}, call, call.authority))
+    .filter(
+      (one) =>
+        matchesListener(one, listener, call.port) &&
+        isInScope(one.scope ?? {}, call, call.authority),
+    )
     .map(({ name, phase }) => {
-      if (call.authority === undefined) return `the plug-in ${name} sees only HTTP, so this traffic bypasses it`;
+      if (call.authority === undefined)
+        return `the plug-in ${name} sees only HTTP, so this traffic bypasses it`;
       const position = listener === "outbound" ? "on the client's host" : POSITIONS[phase];
       return `the plug-in ${name} runs ${position}, and may change or reject the request`;
     });

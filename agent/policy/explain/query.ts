@@ -1,8 +1,6 @@
 // Evaluates `meshctl explain --from A --to B`. Resolves the names to identities and ports, and
 // explains the call for each workload that it may reach.
 
-import { pluginNotes } from "./plugin-notes.ts";
-import type { KnownCaller } from "./directory.ts";
 import { claimPathOf, isHostHeader } from "../../api/schema/policy-values.ts";
 import type {
   ExplainError,
@@ -19,6 +17,7 @@ import { canonicalAddress } from "../match/address-block.ts";
 import { isMeshHost } from "../match/hosts.ts";
 import type { Caller, RequestView } from "../request-view.ts";
 import { headerReader } from "../request-view.ts";
+import type { KnownCaller } from "./directory.ts";
 import {
   type CompiledWorkload,
   type Directory,
@@ -30,6 +29,7 @@ import {
 } from "./directory.ts";
 import { explain } from "./explain.ts";
 import { ALL_IS_KNOWN } from "./explain-input.ts";
+import { pluginNotes } from "./plugin-notes.ts";
 
 /** Maximum workloads explained per service, because each may need a compile of its host. */
 export const RESULTS_MAX = 16;
@@ -97,7 +97,9 @@ export function explainQuery(
 }
 
 const compiledCaller = (directory: Directory, { host, workload }: KnownCaller) =>
- host === undefined || workload === undefined ? undefined : directory.compiled(host, workload)?.workload;
+  host === undefined || workload === undefined
+    ? undefined
+    : directory.compiled(host, workload)?.workload;
 
 /** The address at which mesh clients dial the workload. */
 const addressOf = ({ hosts }: Directory, { known }: Candidate): string | undefined =>

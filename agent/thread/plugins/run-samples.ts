@@ -22,12 +22,24 @@ interface AdmittedPlugins {
 }
 
 /** The report is empty if the documents have no plug-in. */
-export async function runSamples({ documents, modules }: AdmittedPlugins, samples: readonly Sample[]): Promise<PluginTestReport> {
+export async function runSamples(
+  { documents, modules }: AdmittedPlugins,
+  samples: readonly Sample[],
+): Promise<PluginTestReport> {
   let current: SampleExchange | undefined;
-  const deps = sandboxDeps(systemTimers(), logInto(() => current));
-  const runtime = new SandboxRuntime(PLUGIN_LIMITS, { ...deps, moduleOf: (code) => modules.get(moduleKey(code)) });
+  const deps = sandboxDeps(
+    systemTimers(),
+    logInto(() => current),
+  );
+  const runtime = new SandboxRuntime(PLUGIN_LIMITS, {
+    ...deps,
+    moduleOf: (code) => modules.get(moduleKey(code)),
+  });
   const host = hostOf(() => current);
-  const plugins = compileAllPlugins(documents).map((config) => ({ config, plugin: runtime.load(config, host) }));
+  const plugins = compileAllPlugins(documents).map((config) => ({
+    config,
+    plugin: runtime.load(config, host),
+  }));
   if (plugins.length === 0) return { results: [], costs: [] };
   const runAll = async () => {
     const results = [];
@@ -41,7 +53,12 @@ export async function runSamples({ documents, modules }: AdmittedPlugins, sample
   const untilMs = deps.clock.nowMs() + MEASURED.ms;
   const isHealthy = results.every(({ failures }) => failures.length === 0);
   let requests = samples.length;
-  for (; isHealthy && requests < MEASURED.requests && deps.clock.nowMs() < untilMs; requests += samples.length) await runAll();
+  for (
+    ;
+    isHealthy && requests < MEASURED.requests && deps.clock.nowMs() < untilMs;
+    requests += samples.length
+  )
+    await runAll();
   const costs = plugins.map(({ config: { name } }) => {
     const { cpuMs, ...usage } = runtime.usage(name);
     return { plugin: name, requestCpuUs: (1_000 * cpuMs) / requests, requests, ...usage };
@@ -51,13 +68,21 @@ export async function runSamples({ documents, modules }: AdmittedPlugins, sample
 }
 
 function logInto(current: () => SampleExchange | undefined): Log {
-  const at = (level: string) => (message: string, fields: LogFields = {}) => {
-    const { plugin, text, reason, error, name } = fields;
-    if (text !== undefined) current()?.events.push(`${level} log of ${plugin}: ${text}`);
-    else if (reason === "script_error") current()?.failures.push(`${plugin}: ${error}`);
-else if (name !== undefined) current()?.events.push(`${message}: ${name}`);
+  const at =
+    (level: string) =>
+    (message: string, fields: LogFields = {}) => {
+      const { plugin, text, reason, error, name } = fields;
+      if (text !== undefined) current()?.events.push(`${level} log of ${plugin}: ${text}`);
+      else if (reason === "script_error") current()?.failures.push(`${plugin}: ${error}`);
+      else if (name !== undefined) current()?.events.push(`${message}: ${name}`);
+    };
+  return {
+    isDebug: true,
+    error: at("error"),
+    warn: at("warn"),
+    info: at("info"),
+    debug: at("debug"),
   };
-  return { isDebug: true, error: at("error"), warn: at("warn"), info: at("info"), debug: at("debug") };
 }
 
 const hostOf = (current: () => SampleExchange | undefined): PluginHost => ({
@@ -65,7 +90,9 @@ const hostOf = (current: () => SampleExchange | undefined): PluginHost => ({
   httpCall({ cluster, headers }, done) {
     const response = new Map(Object.entries(current()?.sample.calls ?? {})).get(cluster);
     const line = [":method", ":path"].map((name) => new Map(headers).get(name)).join(" ");
-    current()?.events.push(`call to ${cluster}: ${line}${response ? "" : " fails, because `calls` has no response for it"}`);
+    current()?.events.push(
+      `call to ${cluster}: ${line}${response ? "" : " fails, because `calls` has no response for it"}`,
+    );
     const task = setImmediate(() => done(response && responseOf(response)));
     return () => clearImmediate(task);
   },

@@ -3,7 +3,12 @@ import type { Sample, SampleResponse, SampleResult } from "../../api/extensions/
 import { toByteString } from "../../base/bytes.ts";
 import { Waiters } from "../../os/sys/waiters.ts";
 import { BodyBuffer } from "../../plugin/http/body-buffer.ts";
-import { type Field, type HeaderRules, MessageHeaders, receivedField } from "../../plugin/http/message-headers.ts";
+import {
+  type Field,
+  type HeaderRules,
+  MessageHeaders,
+  receivedField,
+} from "../../plugin/http/message-headers.ts";
 import { Pipeline } from "../../plugin/http/pipeline.ts";
 import type { LoadedPlugin, Message } from "../../plugin/http/stage.ts";
 import type { HttpMessage } from "../../plugin/plugin.ts";
@@ -24,13 +29,21 @@ const fieldsOf = (written: SampleResponse["headers"] = {}): HeaderField[] =>
     [values].flat().map((value): HeaderField => [name.toLowerCase(), toByteString(String(value))]),
   );
 
-function messageOf(pseudo: SampleResponse["headers"], { headers, body = "", trailers }: SampleResponse): HttpMessage {
+function messageOf(
+  pseudo: SampleResponse["headers"],
+  { headers, body = "", trailers }: SampleResponse,
+): HttpMessage {
   const bytes = Buffer.from(body);
   const length = body === "" || trailers !== undefined ? {} : { "content-length": bytes.length };
-  return { headers: fieldsOf({ ...pseudo, ...headers, ...length }), body: bytes, trailers: fieldsOf(trailers) };
+  return {
+    headers: fieldsOf({ ...pseudo, ...headers, ...length }),
+    body: bytes,
+    trailers: fieldsOf(trailers),
+  };
 }
 
-export const responseOf = (sample: SampleResponse = {}) => messageOf({ ":status": sample.status ?? 200 }, sample);
+export const responseOf = (sample: SampleResponse = {}) =>
+  messageOf({ ":status": sample.status ?? 200 }, sample);
 
 export class SampleExchange {
   readonly sample: Sample;
@@ -44,7 +57,8 @@ export class SampleExchange {
     const properties = new Map(Object.entries(sample.properties ?? {}));
     this.#pipeline = new Pipeline(plugins, {
       wake: () => queueMicrotask(() => this.#waiters.wake()),
-      onSkipped: ({ name }, { message }) => this.failures.push(`${name} was skipped (FAIL_OPEN): ${message}`),
+      onSkipped: ({ name }, { message }) =>
+        this.failures.push(`${name} was skipped (FAIL_OPEN): ${message}`),
       property: (name) => properties.get(name) ?? messageProperty(name, this.#pipeline),
     });
   }
@@ -52,15 +66,22 @@ export class SampleExchange {
   async run(): Promise<SampleResult> {
     const { request: written = {}, response, expectStatus } = this.sample;
     const { method = "GET", path = "/", host = "example.com" } = written;
-    const request = messageOf({ ":authority": host, ":path": path, ":method": method, ":scheme": "http" }, written);
+    const request = messageOf(
+      { ":authority": host, ":path": path, ":method": method, ":scheme": "http" },
+      written,
+    );
     const forwarded = await this.#pass(this.#pipeline.request, request);
     const early = this.#takeReply();
-    const filtered = await this.#pass(this.#pipeline.response, early?.message ?? responseOf(response));
+    const filtered = await this.#pass(
+      this.#pipeline.response,
+      early?.message ?? responseOf(response),
+    );
     const late = this.#takeReply();
     this.#pipeline.close();
     const sent = late?.message ?? filtered;
     const status = Number(new Map(sent.headers).get(":status"));
-    if (status !== (expectStatus ?? status)) this.failures.push(`expected the status ${expectStatus}`);
+    if (status !== (expectStatus ?? status))
+      this.failures.push(`expected the status ${expectStatus}`);
     return {
       request: `${method} ${path}`,
       status,
@@ -74,10 +95,14 @@ export class SampleExchange {
 
   async #pass(message: Message, { headers, body, trailers }: HttpMessage): Promise<HttpMessage> {
     const pipeline = this.#pipeline;
-    const received = (fields: readonly HeaderField[]): Field[] => fields.map((one) => receivedField(...one));
+    const received = (fields: readonly HeaderField[]): Field[] =>
+      fields.map((one) => receivedField(...one));
     pipeline.addHeaders(message, new MessageHeaders(message.direction, received(headers), RULES));
     if (body.length > 0) pipeline.addBody(message, new BodyBuffer(Uint8Array.from(body)));
-    pipeline.end(message, trailers.length === 0 ? undefined : new MessageHeaders("trailers", received(trailers), RULES));
+    pipeline.end(
+      message,
+      trailers.length === 0 ? undefined : new MessageHeaders("trailers", received(trailers), RULES),
+    );
     const isDone = (): boolean => {
       pipeline.advance();
       return message.isEnded || pipeline.interruption !== undefined;
@@ -85,7 +110,13 @@ export class SampleExchange {
     while (!isDone()) {
       await this.#waiters.until(PAUSE_MS_MAX, isDone);
       if (!isDone())
-        pipeline.waitingStage(message.direction)?.fail({ is: "failure", reason: "timeout", message: `it paused the ${message.direction} for ${PAUSE_MS_MAX} ms` });
+        pipeline
+          .waitingStage(message.direction)
+          ?.fail({
+            is: "failure",
+            reason: "timeout",
+            message: `it paused the ${message.direction} for ${PAUSE_MS_MAX} ms`,
+          });
     }
     return {
       headers: message.headers?.entries() ?? [],
@@ -98,9 +129,17 @@ export class SampleExchange {
     const { interruption } = this.#pipeline;
     if (interruption === undefined) return undefined;
     const { name: by } = interruption.by;
-    const { status, fields, details, body: text, bytes: body = Buffer.from(text) } = replyFor(interruption, RULES);
+    const {
+      status,
+      fields,
+      details,
+      body: text,
+      bytes: body = Buffer.from(text),
+    } = replyFor(interruption, RULES);
     if (details !== "plugin_response")
-      this.failures.push(`${by}: ${interruption.is === "failure" ? interruption.failure.message : details}`);
+      this.failures.push(
+        `${by}: ${interruption.is === "failure" ? interruption.failure.message : details}`,
+      );
     this.#pipeline.stopRequest();
     const own = fields.map(([name, value]): HeaderField => [name, toByteString(value)]);
     return { by, message: { headers: [[":status", `${status}`], ...own], body, trailers: [] } };
@@ -115,7 +154,8 @@ function changesOf(before: HttpMessage, after: HttpMessage): string[] {
   ];
   const onlyIn = (one: HttpMessage, other: HttpMessage, sign: string): string[] => {
     const lines = linesOf(one);
-    for (const line of linesOf(other)) if (lines.includes(line)) lines.splice(lines.indexOf(line), 1);
+    for (const line of linesOf(other))
+      if (lines.includes(line)) lines.splice(lines.indexOf(line), 1);
     const text = Buffer.from(one.body.subarray(0, SHOWN_BYTES_MAX)).toString().trimEnd();
     if (hasNewBody && one.body.length > 0) lines.push(`body (${one.body.length} bytes): ${text}`);
     return lines.map((line) => `${sign} ${line}`);

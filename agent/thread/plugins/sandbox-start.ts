@@ -20,7 +20,10 @@ export const sandboxDeps = (timers: Timers, log: Log): PluginDeps => ({
 });
 
 /** Compiles the code and starts it once. `bytes` is the module of Wasm code. The error follows a field's path. */
-export async function startOnce(code: PluginConfig["code"], bytes?: Uint8Array): Promise<Result<PreparedModule, string>> {
+export async function startOnce(
+  code: PluginConfig["code"],
+  bytes?: Uint8Array,
+): Promise<Result<PreparedModule, string>> {
   const timers = systemTimers();
   // A start can take half a second, so the event loop runs between two of them.
   await new Promise((resolve) => setImmediate(resolve));
@@ -31,7 +34,10 @@ export async function startOnce(code: PluginConfig["code"], bytes?: Uint8Array):
   if (!prepared.ok) return err(`is not a usable module: ${prepared.error}`);
   const failure = checkPlugin(code, prepared.value, sandboxDeps(timers, SILENT_LOG));
   if (failure === undefined) return prepared;
-  if (failure.line === undefined || code.is !== "lua") return err(`does not start: ${failure.message}`);
+  if (failure.line === undefined || code.is !== "lua")
+    return err(`does not start: ${failure.message}`);
   const text = code.source.split("\n")[failure.line - 1]?.trim().slice(0, 120);
-  return err(`has an error in line ${failure.line} of the script${text ? ` (\`${text}\`)` : ""}: ${failure.message}`);
+  return err(
+    `has an error in line ${failure.line} of the script${text ? ` (\`${text}\`)` : ""}: ${failure.message}`,
+  );
 }

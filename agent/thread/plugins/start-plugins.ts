@@ -10,7 +10,11 @@ import type { ThreadModules } from "./thread-modules.ts";
 const REPORT_INTERVAL_MS = 5_000;
 
 /** `report` receives the plug-ins that cannot run, for `meshctl status`. */
-export function startPlugins(plane: ProxyContext, modules: ThreadModules, report: (message: PluginUnavailable) => void): void {
+export function startPlugins(
+  plane: ProxyContext,
+  modules: ThreadModules,
+  report: (message: PluginUnavailable) => void,
+): void {
   const { wheel, log, metrics, clock } = plane.deps;
   const runtime = new SandboxRuntime(PLUGIN_LIMITS, {
     ...sandboxDeps(wheel, log),

@@ -16,7 +16,13 @@ function file(name: string, content: string | Uint8Array): string {
 }
 const run = (...args: string[]) => meshctl(["plugin", "test", ...args]);
 async function resultsOf(plugin: string, ...samples: Sample[]) {
-  const { out, err } = await run(plugin, "--samples", file("samples.yaml", JSON.stringify(samples)), "-o", "json");
+  const { out, err } = await run(
+    plugin,
+    "--samples",
+    file("samples.yaml", JSON.stringify(samples)),
+    "-o",
+    "json",
+  );
   expect(err).toBe("");
   return (JSON.parse(out) as PluginTestReport).results;
 }
@@ -24,24 +30,44 @@ const script = (code: string) => file("test.lua", `function envoy_on_request(h)\
 
 test("the API key example admits only a known key, and replaces a forged consumer", async () => {
   const key = "replace-with-a-random-key";
-  const samples = [[], "guess", [key, "guess"], key].map((one) => ({ request: { headers: { "x-api-key": one, "x-consumer": "admin" } } }));
+  const samples = [[], "guess", [key, "guess"], key].map((one) => ({
+    request: { headers: { "x-api-key": one, "x-consumer": "admin" } },
+  }));
   const denied = { status: 401, repliedBy: "default/api-key" };
   expect(await resultsOf("docs/examples/plugin-api-key.yaml", ...samples)).toMatchObject([
     ...[denied, denied, denied],
-    { status: 200, requestChanges: [`- x-api-key: ${key}`, "- x-consumer: admin", "+ x-consumer: mobile-app"] },
+    {
+      status: 200,
+      requestChanges: [`- x-api-key: ${key}`, "- x-consumer: admin", "+ x-consumer: mobile-app"],
+    },
   ]);
 });
 
 test("the cookie example adds only the missing attributes", async () => {
   const headers = { "set-cookie": ["secure=1", "b=2; secure; HttpOnly; SameSite=None"] };
-  expect(await resultsOf("docs/examples/plugin-secure-cookies.yaml", { response: { headers } })).toMatchObject([
-    { responseChanges: ["- set-cookie: secure=1", "+ set-cookie: secure=1; Secure; HttpOnly; SameSite=Lax"] },
+  expect(
+    await resultsOf("docs/examples/plugin-secure-cookies.yaml", { response: { headers } }),
+  ).toMatchObject([
+    {
+      responseChanges: [
+        "- set-cookie: secure=1",
+        "+ set-cookie: secure=1; Secure; HttpOnly; SameSite=Lax",
+      ],
+    },
   ]);
 });
 
 test("the problem details example replaces the bodies of 5xx responses only", async () => {
-  const sample = (status: number, id: string) => ({ request: { headers: { "x-request-id": id } }, response: { status, body: "trace" } });
-  const results = await resultsOf("docs/examples/plugin-problem-details.yaml", sample(500, "r-1"), sample(502, '"'), sample(404, "r"));
+  const sample = (status: number, id: string) => ({
+    request: { headers: { "x-request-id": id } },
+    response: { status, body: "trace" },
+  });
+  const results = await resultsOf(
+    "docs/examples/plugin-problem-details.yaml",
+    sample(500, "r-1"),
+    sample(502, '"'),
+    sample(404, "r"),
+  );
   expect(results.map(({ responseChanges }) => responseChanges.at(-1))).toEqual([
     '+ body (55 bytes): {"title":"Server error","status":500,"requestId":"r-1"}',
     '+ body (59 bytes): {"title":"Server error","status":502,"requestId":"unknown"}',
@@ -52,17 +78,29 @@ test("the problem details example replaces the bodies of 5xx responses only", as
 test("plugin test shows a module's changes and cost, and fails on an endless loop", async () => {
   const module = file("m.wasm", await headersModule());
   const { out, exitCode } = await run(module, "--plugin-config", '{"a": 1}');
-  expect(out).toMatch(/GET \/: 200 from the app\n {2}request {2}\+ x-plugin: \{"a":1\}.*default\/m-wasm +[\d.]+ us/s);
+  expect(out).toMatch(
+    /GET \/: 200 from the app\n {2}request {2}\+ x-plugin: \{"a":1\}.*default\/m-wasm +[\d.]+ us/s,
+  );
   expect(exitCode).toBe(0);
-  expect(await run(module, "-H", "x-loop: 1")).toMatchObject({ exitCode: 1, out: expect.stringMatching(/503 from default\/m-wasm.*FAILED.*CPU/s) });
+  expect(await run(module, "-H", "x-loop: 1")).toMatchObject({
+    exitCode: 1,
+    out: expect.stringMatching(/503 from default\/m-wasm.*FAILED.*CPU/s),
+  });
 });
 
 test("plugin test shows calls, logs, rejected headers and unmet expectations", async () => {
-  const plugin = script(`local _, body = h:httpCall("auth", {[":method"] = "GET", [":path"] = "/who", [":authority"] = "a"}, "", 100)
+  const plugin =
+    script(`local _, body = h:httpCall("auth", {[":method"] = "GET", [":path"] = "/who", [":authority"] = "a"}, "", 100)
     h:logInfo(body) h:headers():add("x-forwarded-client-cert", "admin")`);
-  expect(await resultsOf(plugin, { calls: { auth: { body: "ann" } }, expectStatus: 403 })).toMatchObject([
+  expect(
+    await resultsOf(plugin, { calls: { auth: { body: "ann" } }, expectStatus: 403 }),
+  ).toMatchObject([
     {
-      events: ["call to auth: GET /who", "info log of default/test-lua: ann", expect.stringContaining("x-forwarded-client-cert")],
+      events: [
+        "call to auth: GET /who",
+        "info log of default/test-lua: ann",
+        expect.stringContaining("x-forwarded-client-cert"),
+      ],
       failures: ["expected the status 403"],
       requestChanges: [],
     },
@@ -70,7 +108,15 @@ test("plugin test shows calls, logs, rejected headers and unmet expectations", a
 });
 
 test("plugin test fails with the place of a syntax error, a script error or a bad sample", async () => {
-  expect(await run(script("x = = 1"))).toMatchObject({ exitCode: 1, err: expect.stringContaining("line 2") });
-  expect(await run(script("error('no')"))).toMatchObject({ exitCode: 1, out: expect.stringMatching(/FAILED.*:2: no/) });
-  expect((await run(script(""), "--samples", file("s.yaml", "- request: {pth: /}"))).err).toContain("samples[0].request.pth");
+  expect(await run(script("x = = 1"))).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining("line 2"),
+  });
+  expect(await run(script("error('no')"))).toMatchObject({
+    exitCode: 1,
+    out: expect.stringMatching(/FAILED.*:2: no/),
+  });
+  expect((await run(script(""), "--samples", file("s.yaml", "- request: {pth: /}"))).err).toContain(
+    "samples[0].request.pth",
+  );
 });

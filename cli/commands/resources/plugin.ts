@@ -7,7 +7,12 @@ import { messageOf } from "../../../agent/base/errors.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
 import type { Terminal } from "../../base/terminal.ts";
-import { type AddCommand, type CommandContext, type OutputOptions, withOutput } from "../../client/command-context.ts";
+import {
+  type AddCommand,
+  type CommandContext,
+  type OutputOptions,
+  withOutput,
+} from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
 import { clean, colours, print } from "../../output/output.ts";
 import { type FromFiles, printProblems, readFiles, readText } from "../resource-files.ts";
@@ -24,21 +29,37 @@ export const addPlugin: AddCommand = (program, cli) => {
   const command = program
     .command("plugin")
     .summary("test Lua and Wasm plug-ins")
-    .description("A plug-in runs your code on the HTTP requests of workloads. Install one with `meshctl apply`.")
+    .description(
+      "A plug-in runs your code on the HTTP requests of workloads. Install one with `meshctl apply`.",
+    )
     .command("test")
     .summary("run a plug-in against sample requests")
     .description(
       "Runs a plug-in in the agent's sandbox, and shows its changes, replies, logs and cost. It needs neither root nor a server. Exits with 1 if the plug-in fails, or a sample gets an unexpected status.",
     )
     .argument("<file>", "a resource file, a .lua script or a .wasm module")
-    .option("--samples <file>", "sample requests and responses, in YAML; see /usr/share/doc/ironmesh/docs/tasks/plugins.md")
+    .option(
+      "--samples <file>",
+      "sample requests and responses, in YAML; see /usr/share/doc/ironmesh/docs/tasks/plugins.md",
+    )
     .option("--path <path>", "without --samples: path of the one GET request (default: /)")
-    .option<readonly string[]>("-H, --header <name:value>", "without --samples: a request header; repeatable", (text, before = []) => [...before, text])
+    .option<readonly string[]>(
+      "-H, --header <name:value>",
+      "without --samples: a request header; repeatable",
+      (text, before = []) => [...before, text],
+    )
     .option("--plugin-config <json>", "for a .wasm file: its pluginConfig")
-    .option("--plugin-dir <dir>", "directory with modules and pull secrets, as for `meshctl server`")
+    .option(
+      "--plugin-dir <dir>",
+      "directory with modules and pull secrets, as for `meshctl server`",
+    )
     .action((file: string, options: TestOptions) => test(cli, file, options));
   withOutput(command);
-  examples(command, "meshctl plugin test api-key.yaml -H 'x-api-key: guess'", "meshctl plugin test auth.wasm --samples samples.yaml");
+  examples(
+    command,
+    "meshctl plugin test api-key.yaml -H 'x-api-key: guess'",
+    "meshctl plugin test auth.wasm --samples samples.yaml",
+  );
 };
 
 async function test(cli: CommandContext, file: string, options: TestOptions): Promise<void> {
@@ -46,9 +67,12 @@ async function test(cli: CommandContext, file: string, options: TestOptions): Pr
   const samples = await readSamples(options);
   if (options.pluginConfig !== undefined && !file.endsWith(".wasm"))
     throw usage("--plugin-config is for a .wasm file", "write pluginConfig in the resource");
-  const read = /\.(?:lua|wasm)$/.test(file) ? await wrapCode(file, options) : await readFiles([file], terminal);
+  const read = /\.(?:lua|wasm)$/.test(file)
+    ? await wrapCode(file, options)
+    : await readFiles([file], terminal);
   await printProblems(read.problems, terminal);
-  if (read.problems.some(({ severity }) => severity === "error")) return cli.setExitCode(EXIT_FAILED);
+  if (read.problems.some(({ severity }) => severity === "error"))
+    return cli.setExitCode(EXIT_FAILED);
   const tested = await cli.programs.testPlugins(read.resources, samples, options.pluginDir);
   if (!tested.ok) {
     await printProblems(tested.error.map(read.locate), terminal);
@@ -56,7 +80,10 @@ async function test(cli: CommandContext, file: string, options: TestOptions): Pr
   }
   const { results, costs } = tested.value;
   if (costs.length === 0)
-    throw new CommandFailure(`${file} has no plug-in`, "name a file with a TrafficExtension, a WasmPlugin or an EnvoyFilter");
+    throw new CommandFailure(
+      `${file} has no plug-in`,
+      "name a file with a TrafficExtension, a WasmPlugin or an EnvoyFilter",
+    );
   if (results.some(({ failures }) => failures.length > 0)) cli.setExitCode(EXIT_FAILED);
   if (options.output === "table") await printResults(results, terminal);
   await print(terminal, options.output, tested.value, () => ({
@@ -72,9 +99,13 @@ async function test(cli: CommandContext, file: string, options: TestOptions): Pr
   }));
 }
 
-async function printResults(results: PluginTestReport["results"], terminal: Terminal): Promise<void> {
+async function printResults(
+  results: PluginTestReport["results"],
+  terminal: Terminal,
+): Promise<void> {
   const { bold, red, green } = await colours(terminal.isColour);
-  const change = (label: string) => (line: string) => `  ${label} ${(line.startsWith("+") ? green : red)(clean(line))}`;
+  const change = (label: string) => (line: string) =>
+    `  ${label} ${(line.startsWith("+") ? green : red)(clean(line))}`;
   for (const { request, status, repliedBy = "the app", ...result } of results) {
     const lines = [
       ...result.requestChanges.map(change("request ")),
@@ -82,7 +113,9 @@ async function printResults(results: PluginTestReport["results"], terminal: Term
       ...result.events.map((line) => `  ${clean(line)}`),
       ...result.failures.map((line) => red(`  FAILED: ${clean(line)}`)),
     ];
-    terminal.out(`${bold(clean(`${request}: ${status} from ${repliedBy}`))}\n${lines.join("\n") || "  no changes"}\n`);
+    terminal.out(
+      `${bold(clean(`${request}: ${status} from ${repliedBy}`))}\n${lines.join("\n") || "  no changes"}\n`,
+    );
   }
 }
 
@@ -91,14 +124,30 @@ async function wrapCode(file: string, { pluginConfig = "{}" }: TestOptions): Pro
   const { checkResource } = await import("../../../agent/api/parse-resource.ts");
   const spec = file.endsWith(".lua")
     ? { lua: { inlineCode: readText(file) } }
-    : { wasm: { url: pathToFileURL(file).href, pluginConfig: await parseYaml(pluginConfig, "--plugin-config") } };
-  const name = basename(file).toLowerCase().slice(-63).match(/[a-z0-9]+/g)?.join("-");
-  const { resource, problems } = checkResource({ ...typeOf("TrafficExtension"), metadata: { name }, spec }, file);
+    : {
+        wasm: {
+          url: pathToFileURL(file).href,
+          pluginConfig: await parseYaml(pluginConfig, "--plugin-config"),
+        },
+      };
+  const name = basename(file)
+    .toLowerCase()
+    .slice(-63)
+    .match(/[a-z0-9]+/g)
+    ?.join("-");
+  const { resource, problems } = checkResource(
+    { ...typeOf("TrafficExtension"), metadata: { name }, spec },
+    file,
+  );
   const locate = ({ reason, severity }: Problem): Problem => ({ path: file, reason, severity });
   return { resources: resource === undefined ? [] : [resource], problems, locate };
 }
 
-async function readSamples({ samples: file, path, header }: TestOptions): Promise<readonly Sample[]> {
+async function readSamples({
+  samples: file,
+  path,
+  header,
+}: TestOptions): Promise<readonly Sample[]> {
   if (file !== undefined && (path ?? header) !== undefined)
     throw usage("--path and --header cannot be combined with --samples", "write them in the file");
   const headers = new Map<string, string[]>();
@@ -107,13 +156,21 @@ async function readSamples({ samples: file, path, header }: TestOptions): Promis
     if (name === undefined) throw usage(`--header ${line} has no name`, "write 'NAME: VALUE'");
     headers.set(name, [...(headers.get(name) ?? []), value]);
   }
-  const written = file === undefined ? [{ request: { path, headers: Object.fromEntries(headers) } }] : await parseYaml(readText(file), file);
+  const written =
+    file === undefined
+      ? [{ request: { path, headers: Object.fromEntries(headers) } }]
+      : await parseYaml(readText(file), file);
   const { samplesSchema } = await import("../../../agent/api/extensions/plugin-samples.ts");
   const parsed = samplesSchema.safeParse(written);
   if (parsed.success) return parsed.data;
   const { pathText } = await import("../../../agent/api/parse-resource.ts");
-  const reasons = parsed.error.issues.map((issue) => `${pathText(["samples", ...issue.path])}: ${issue.message}`);
-  throw usage(`${file ?? "--header"}: ${reasons.join("; ")}`, "/usr/share/doc/ironmesh/docs/tasks/plugins.md shows the format");
+  const reasons = parsed.error.issues.map(
+    (issue) => `${pathText(["samples", ...issue.path])}: ${issue.message}`,
+  );
+  throw usage(
+    `${file ?? "--header"}: ${reasons.join("; ")}`,
+    "/usr/share/doc/ironmesh/docs/tasks/plugins.md shows the format",
+  );
 }
 
 async function parseYaml(text: string, origin: string): Promise<unknown> {

@@ -7,8 +7,8 @@ import detailsByGatekeeper from "../examples/details-by-gatekeeper.yaml" with { 
 import detailsNeedAToken from "../examples/details-need-a-token.yaml" with { type: "text" };
 import fairShares from "../examples/fair-shares.yaml" with { type: "text" };
 import headerJason from "../examples/header-jason.yaml" with { type: "text" };
-import pluginMaintenance from "../examples/plugin-maintenance.yaml" with { type: "text" };
 import permissive from "../examples/permissive.yaml" with { type: "text" };
+import pluginMaintenance from "../examples/plugin-maintenance.yaml" with { type: "text" };
 import ratingsFail from "../examples/ratings-fail.yaml" with { type: "text" };
 import reviewsOnlyProductpage from "../examples/reviews-only-productpage.yaml" with {
   type: "text",

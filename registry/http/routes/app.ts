@@ -1,7 +1,6 @@
 // Assembles the server's HTTP API. It has no sockets, files or clock of its own; registry.ts passes
 // in each request with its peer.
 
-import { type ModuleRoutesDeps, moduleRoutes } from "../modules/routes.ts";
 import { Hono } from "hono";
 import { matchedRoutes } from "hono/route";
 import { stackOf } from "../../../agent/base/errors.ts";
@@ -10,6 +9,7 @@ import { storageFaultOf } from "../../../agent/io/state-files.ts";
 import { runAsRequest } from "../../peers/query-owner.ts";
 import { StoreUnavailable } from "../../store/store.ts";
 import { refuse, tooSoon } from "../errors.ts";
+import { type ModuleRoutesDeps, moduleRoutes } from "../modules/routes.ts";
 import type { Bindings } from "../peer.ts";
 import { hostAdoptionRoutes } from "./adoption.ts";
 import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
@@ -17,7 +17,8 @@ import { issuerKeyRoutes } from "./jwks.ts";
 import { loginRoutes } from "./login.ts";
 import { type OperatorRoutesDeps, operatorRoutes } from "./operators.ts";
 
-export type AppDeps = AgentRoutesDeps & ModuleRoutesDeps &
+export type AppDeps = AgentRoutesDeps &
+  ModuleRoutesDeps &
   OperatorRoutesDeps & {
     readonly log: Log;
     /** Called after each response. `route` is the declared `METHOD /path`, or `none`. */

@@ -161,7 +161,7 @@ async function applyAs(
     isForced,
     check,
     isByWriter,
-isByAdmin: isAdmin(roles),
+    isByAdmin: isAdmin(roles),
     ignoresProviderHeaders: !isAdmin(roles),
   });
   if (!applied.ok) return refuseChange(c, applied.error);
@@ -207,7 +207,7 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
         const ignoresProviderHeaders = !isAdmin(c.get("roles"));
         const problems = await mesh.validate(body.value.documents, {
           ignoresProviderHeaders,
-isByAdmin: isAdmin(c.get("roles")),
+          isByAdmin: isAdmin(c.get("roles")),
           workLimit,
         });
         return c.json({ problems } satisfies ValidateResponse);

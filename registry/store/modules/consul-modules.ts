@@ -35,7 +35,10 @@ export function consulModules(prefix: string, consul: ConsulClient): ModuleStore
     write: guarded(async (sha256, bytes, atMs) => {
       await consul.putKey(index + sha256, `${bytes.length} ${Math.floor(atMs)}`);
       for (let at = 0; at < bytes.length; at += PART_BYTES)
-        await consul.putKey(partsOf(sha256) + at, Buffer.from(bytes.subarray(at, at + PART_BYTES)).toString("base64"));
+        await consul.putKey(
+          partsOf(sha256) + at,
+          Buffer.from(bytes.subarray(at, at + PART_BYTES)).toString("base64"),
+        );
     }),
     remove: guarded(async (sha256) => {
       for (const key of [...(await consul.keysBelow(partsOf(sha256))), index + sha256])

@@ -1,6 +1,5 @@
 // `npm start -- --check`: runs the demo unattended, and prints one line for each step.
 
-import { plugin } from "./plugin.ts";
 import colors from "picocolors";
 import { messageOf } from "../../../agent/base/errors.ts";
 import type { Demo, MakeDemo } from "../../../cli/demo/lab/demo.ts";
@@ -20,6 +19,7 @@ import { fairShares } from "./fair-shares.ts";
 import { membership } from "./membership.ts";
 import { onConsul } from "./on-consul.ts";
 import { peerAuthentication } from "./peer-authentication.ts";
+import { plugin } from "./plugin.ts";
 import { powerLoss } from "./power-loss.ts";
 import { removal } from "./removal.ts";
 import { rotation } from "./rotation.ts";

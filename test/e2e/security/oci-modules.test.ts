@@ -43,13 +43,28 @@ function file(name: string, content: string | Uint8Array): string {
 }
 
 /** Uploads a blob, or with `tag` a manifest. Returns its descriptor. */
-async function push(repository: string, mediaType: string, content: string | Uint8Array, tag?: string) {
+async function push(
+  repository: string,
+  mediaType: string,
+  content: string | Uint8Array,
+  tag?: string,
+) {
   const body = Buffer.from(content);
   const digest = `sha256:${sha256Hex(body)}`;
-  const headers = { authorization: `Bearer ${await tokenFor(repository, ["pull", "push"])}`, "content-type": mediaType };
+  const headers = {
+    authorization: `Bearer ${await tokenFor(repository, ["pull", "push"])}`,
+    "content-type": mediaType,
+  };
   const base = `https://${address}/v2/${repository}`;
-  const upload = await fetch(`${base}/blobs/uploads/`, { method: "POST", headers, tls: { ca: cert } });
-  const url = tag === undefined ? `${upload.headers.get("location")}&digest=${digest}` : `${base}/manifests/${tag}`;
+  const upload = await fetch(`${base}/blobs/uploads/`, {
+    method: "POST",
+    headers,
+    tls: { ca: cert },
+  });
+  const url =
+    tag === undefined
+      ? `${upload.headers.get("location")}&digest=${digest}`
+      : `${base}/manifests/${tag}`;
   const response = await fetch(url, { method: "PUT", headers, body, tls: { ca: cert } });
   if (!response.ok) throw new Error(await response.text());
   return { mediaType, digest, size: body.length };
@@ -57,13 +72,23 @@ async function push(repository: string, mediaType: string, content: string | Uin
 const pushManifest = (repository: string, tag: string, mediaType: string, parts: object) =>
   push(repository, mediaType, JSON.stringify({ schemaVersion: 2, mediaType, ...parts }), tag);
 
-async function pushImage(name: string, layerType = "application/vnd.module.wasm.content.layer.v1+wasm", layer: Uint8Array = module) {
+async function pushImage(
+  name: string,
+  layerType = "application/vnd.module.wasm.content.layer.v1+wasm",
+  layer: Uint8Array = module,
+) {
   const [repository = "", tag = ""] = name.split(":");
-  const type = layerType.includes("docker") ? "application/vnd.docker.distribution.manifest.v2+json" : `${OCI}.manifest.v1+json`;
+  const type = layerType.includes("docker")
+    ? "application/vnd.docker.distribution.manifest.v2+json"
+    : `${OCI}.manifest.v1+json`;
   const config = await push(repository, `${OCI}.config.v1+json`, "{}");
-  return pushManifest(repository, tag, type, { config, layers: [await push(repository, layerType, layer)] });
+  return pushManifest(repository, tag, type, {
+    config,
+    layers: [await push(repository, layerType, layer)],
+  });
 }
-const archive = (...names: string[]) => execFileSync("tar", ["-cz", "--format=pax", "-C", directory, ...names]);
+const archive = (...names: string[]) =>
+  execFileSync("tar", ["-cz", "--format=pax", "-C", directory, ...names]);
 
 /** Returns true for the module, or else the error. */
 async function pull(image: string, more = {}) {
@@ -78,11 +103,24 @@ beforeAll(async () => {
     version: "0.1",
     storage: { filesystem: { rootdirectory: directory } },
     http: { addr: `127.0.0.1:${port}`, tls: { certificate, key: file("key.pem", key) } },
-    auth: { token: { realm: `https://localhost:${issuer.port}/token`, service: "modules", issuer: "test", rootcertbundle: certificate } },
+    auth: {
+      token: {
+        realm: `https://localhost:${issuer.port}/token`,
+        service: "modules",
+        issuer: "test",
+        rootcertbundle: certificate,
+      },
+    },
   };
   const program = `${execFileSync("bash", [".ci/oci-registry"]).toString().trim()}/docker-registry`;
-  registry = spawn(program, ["serve", file("config.yml", JSON.stringify(config))], { stdio: "ignore" });
-  await eventually("the registry listens", () => fetch(`https://${address}/v2/`, { tls: { ca: cert } }).catch(() => false), 60_000);
+  registry = spawn(program, ["serve", file("config.yml", JSON.stringify(config))], {
+    stdio: "ignore",
+  });
+  await eventually(
+    "the registry listens",
+    () => fetch(`https://${address}/v2/`, { tls: { ca: cert } }).catch(() => false),
+    60_000,
+  );
 });
 afterAll(async () => {
   registry.kill("SIGKILL");
@@ -93,7 +131,8 @@ afterAll(async () => {
 test("a Wasm artifact is pulled by tag or digest, and `sha256` may pin the image or the module", async () => {
   const { digest } = await pushImage("public:latest");
   expect([await pull("public"), await pull(`public@${digest}`)]).toEqual([true, true]);
-  for (const sha256 of [digest.slice(7), sha256Hex(module)]) expect(await pull("public", { sha256 })).toBe(true);
+  for (const sha256 of [digest.slice(7), sha256Hex(module)])
+    expect(await pull("public", { sha256 })).toBe(true);
   expect(await pull("public", { sha256: "0".repeat(64) })).toContain("has the SHA-256");
   expect(await pull("public:missing")).toContain("status 404");
 });
@@ -102,8 +141,14 @@ test("plugin.wasm is pulled from OCI and Docker images, also behind an index wit
   const layer = archive("./ca.pem", "./plugin.wasm");
   await pushImage("public:docker", "application/vnd.docker.image.rootfs.diff.tar.gzip", layer);
   const manifests = [
-    { ...(await pushImage("public:empty", `${OCI}.layer.v1.tar+gzip`, archive("ca.pem"))), platform: { architecture: "unknown", os: "unknown" } },
-    { ...(await pushImage("public:oci", `${OCI}.layer.v1.tar+gzip`, layer)), platform: { architecture: "amd64", os: "linux" } },
+    {
+      ...(await pushImage("public:empty", `${OCI}.layer.v1.tar+gzip`, archive("ca.pem"))),
+      platform: { architecture: "unknown", os: "unknown" },
+    },
+    {
+      ...(await pushImage("public:oci", `${OCI}.layer.v1.tar+gzip`, layer)),
+      platform: { architecture: "amd64", os: "linux" },
+    },
   ];
   await pushManifest("public", "index", `${OCI}.index.v1+json`, { manifests });
   for (const tag of ["docker", "oci", "index"]) expect(await pull(`public:${tag}`)).toBe(true);
@@ -119,7 +164,9 @@ test("a private image needs a pull secret that names its registry", async () => 
   };
   expect(await pull("team/private:1")).toContain("denies access");
   expect(await withSecret({ [address]: { auth: btoa("ann:pw") } })).toBe(true);
-  expect(await withSecret({ [`https://${address}/v1/`]: { username: "ann", password: "pw" } })).toBe(true);
+  expect(
+    await withSecret({ [`https://${address}/v1/`]: { username: "ann", password: "pw" } }),
+  ).toBe(true);
   expect(await withSecret({ [address]: { auth: btoa("ann:no") } })).toContain("denies access");
   expect(await withSecret({ "other.test": { auth: btoa("ann:pw") } })).toContain("no credentials");
 });

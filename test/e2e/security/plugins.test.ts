@@ -1,10 +1,11 @@
 // Tests plug-ins with a real config server and real agents: delivery, changes under load, restarts
 // and upgrades, and hostile code beside another workload of the same host.
-import { ADMIN_PATHS } from "../../../agent/api/session/admin.ts";
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { ADMIN_PATHS } from "../../../agent/api/session/admin.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { call, hostCall, onHeaders, pluginModule } from "../../support/plugins/wat.ts";
 import { Mesh } from "../support/mesh.ts";
@@ -45,7 +46,11 @@ const install = (code: object): Promise<void> =>
 async function wasm(fields: string, more = {}) {
   // A custom section of 2 MiB, so that agents download the module in several parts.
   const padding = [Buffer.of(0, 0x80, 0x80, 0x80, 1), Buffer.alloc(2 * 1_048_576)];
-  writeFileSync(join(pluginDir, "m.wasm"), Buffer.concat([await pluginModule(fields), ...padding]), { mode: 0o644 });
+  writeFileSync(
+    join(pluginDir, "m.wasm"),
+    Buffer.concat([await pluginModule(fields), ...padding]),
+    { mode: 0o644 },
+  );
   return { wasm: { url: `file://${pluginDir}/m.wasm`, ...more } };
 }
 const version = (digit: number) =>
@@ -54,8 +59,20 @@ const version = (digit: number) =>
 
 /** Sends 20 requests on one connection. Returns each one's status and x-version. */
 async function send(host = "web"): Promise<string[]> {
-  const command = ["curl", "-s", "-m", "30", "-o", "/dev/null", "-w", "%{http_code}:%header{x-version} ", `http://${host}/[1-20]`];
-  return (await mesh.hosts.run("a", command, { uid: UID.client }, PATIENCE_MS)).stdout.trim().split(" ");
+  const command = [
+    "curl",
+    "-s",
+    "-m",
+    "30",
+    "-o",
+    "/dev/null",
+    "-w",
+    "%{http_code}:%header{x-version} ",
+    `http://${host}/[1-20]`,
+  ];
+  return (await mesh.hosts.run("a", command, { uid: UID.client }, PATIENCE_MS)).stdout
+    .trim()
+    .split(" ");
 }
 const distinct = (outcomes: readonly string[]): string => [...new Set(outcomes)].sort().join(" ");
 
@@ -81,7 +98,8 @@ async function restartAgent(): Promise<void> {
 
 beforeAll(async () => {
   chmodSync(pluginDir, 0o755);
-  if (can) mesh = await Mesh.up([], ["--workers", "2", "--test-faults"], ["--plugin-dir", pluginDir]);
+  if (can)
+    mesh = await Mesh.up([], ["--workers", "2", "--test-faults"], ["--plugin-dir", pluginDir]);
 });
 afterAll(async () => {
   await mesh?.down();
@@ -102,8 +120,17 @@ describe.skipIf(!can)("plug-ins", () => {
 
   test("run in threads that replace dead ones", async () => {
     const unix = `${mesh.stateOf("agent-b")}/admin.sock`;
-    for (const thread of [0, 1]) await fetch(`http://agent${ADMIN_PATHS.fault}?thread=${thread}&kind=throw`, { unix, method: "PUT" });
-    await eventually("both threads are replaced", async () => mesh.log("agent-b").split("died and is replaced").length === 3 && (await mesh.isReady("b")), PATIENCE_MS);
+    for (const thread of [0, 1])
+      await fetch(`http://agent${ADMIN_PATHS.fault}?thread=${thread}&kind=throw`, {
+        unix,
+        method: "PUT",
+      });
+    await eventually(
+      "both threads are replaced",
+      async () =>
+        mesh.log("agent-b").split("died and is replaced").length === 3 && (await mesh.isReady("b")),
+      PATIENCE_MS,
+    );
     expect(distinct(await send())).toBe("200:3");
   });
 
@@ -115,9 +142,15 @@ describe.skipIf(!can)("plug-ins", () => {
     rmSync(`${mesh.stateOf("agent-b")}/plugin-modules`, { recursive: true });
     await restartAgent();
     expect(distinct(await send())).toBe("503:");
-    expect((await mesh.check("b")).stdout).toContain("plug-in default/tested cannot run, so its requests fail");
+    expect((await mesh.check("b")).stdout).toContain(
+      "plug-in default/tested cannot run, so its requests fail",
+    );
     mesh.startServer();
-    await eventually("the module is back", async () => distinct(await send()) === "200:3", PATIENCE_MS);
+    await eventually(
+      "the module is back",
+      async () => distinct(await send()) === "200:3",
+      PATIENCE_MS,
+    );
     expect(await warnings()).toBe("[]");
   });
 
@@ -126,8 +159,14 @@ describe.skipIf(!can)("plug-ins", () => {
     mesh.hosts.spawn("b", ["node", "-e", app], { uid: UID.versionOne, log: "neighbour" });
     await mesh.meshctl("grant", "add", "b", "other/neighbour");
     await mesh.apply(NEIGHBOUR);
-    await eventually("the neighbour responds", async () => distinct(await send("neighbour.other.mesh")) === "200:n", PATIENCE_MS);
-    const lua = (code: string) => (more: object) => ({ lua: { inlineCode: `function envoy_on_request() ${code} end`, ...more } });
+    await eventually(
+      "the neighbour responds",
+      async () => distinct(await send("neighbour.other.mesh")) === "200:n",
+      PATIENCE_MS,
+    );
+    const lua = (code: string) => (more: object) => ({
+      lua: { inlineCode: `function envoy_on_request() ${code} end`, ...more },
+    });
     const hostile = [
       lua("while true do end"),
       lua("local t = {} while true do t[#t + 1] = string.rep('x', 1e6) .. #t end"),
@@ -138,17 +177,31 @@ describe.skipIf(!can)("plug-ins", () => {
       for (const codeOf of hostile)
         for (const failStrategy of ["FAIL_CLOSE", "FAIL_OPEN", "FAIL_RELOAD"]) {
           await install(await codeOf({ failStrategy }));
-          expect(distinct((await Promise.all([send(), send()])).flat())).toBe(failStrategy === "FAIL_OPEN" ? "200:" : "503:");
+          expect(distinct((await Promise.all([send(), send()])).flat())).toBe(
+            failStrategy === "FAIL_OPEN" ? "200:" : "503:",
+          );
         }
     });
     expect(outcomes).toBe("200:n");
-    await eventually("the status names the plug-in", async () => (await send()) && /default\/tested cannot run/.test(await warnings()), PATIENCE_MS);
+    await eventually(
+      "the status names the plug-in",
+      async () => (await send()) && /default\/tested cannot run/.test(await warnings()),
+      PATIENCE_MS,
+    );
   });
 
   test("see every request during an upgrade of the agent", async () => {
     await install(await version(4));
-    await eventually("the namespace has CPU budget again", async () => distinct(await send()) === "200:4", PATIENCE_MS);
-    expect(await underLoad("web", async () => expect(await mesh.upgrade("b")).toMatchObject({ code: 0 }))).toBe("200:4");
+    await eventually(
+      "the namespace has CPU budget again",
+      async () => distinct(await send()) === "200:4",
+      PATIENCE_MS,
+    );
+    expect(
+      await underLoad("web", async () =>
+        expect(await mesh.upgrade("b")).toMatchObject({ code: 0 }),
+      ),
+    ).toBe("200:4");
     expect(await mesh.metric("b", "ironmesh_internal_errors_total")).toBe(0);
   });
 });

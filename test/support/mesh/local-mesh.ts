@@ -2,22 +2,23 @@
 // server. All workloads of FILE run on this machine. Each client workload gets a port for each
 // service. From there a request takes the same path as on a host: route, balance, mTLS, authorize,
 // app. Saving FILE reloads the configuration.
-import { admitLocally } from "../../../registry/plugins/local-admission.ts";
-import { startOnce } from "../../../agent/thread/plugins/sandbox-start.ts";
-import { startPlugins } from "../../../agent/thread/plugins/start-plugins.ts";
-import { ThreadModules } from "../../../agent/thread/plugins/thread-modules.ts";
-import type { ThreadSnapshot } from "../../../agent/control/supervisor/thread-messages.ts";
+
 import { watchFile } from "node:fs";
 import { createServer } from "node:http";
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { Problem } from "../../../agent/base/result.ts";
+import type { ThreadSnapshot } from "../../../agent/control/supervisor/thread-messages.ts";
 import { Loop } from "../../../agent/os/loop/loop.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import { startOnce } from "../../../agent/thread/plugins/sandbox-start.ts";
+import { startPlugins } from "../../../agent/thread/plugins/start-plugins.ts";
+import { ThreadModules } from "../../../agent/thread/plugins/thread-modules.ts";
 import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
+import { admitLocally } from "../../../registry/plugins/local-admission.ts";
 import { testCa, testLeaf } from "../security/test-pki.ts";
 import { type RealPlane, realPlane } from "./real-proxy.ts";
 
@@ -124,8 +125,8 @@ startPlugins(local.plane, modules, ({ name, reason }) => console.error(`${name}:
 const serve = async (): Promise<void> => {
   const snapshot = await load(file, meshPort);
   if (snapshot === undefined) return;
- modules.update(snapshot);
- local.plane.swap(snapshot);
+  modules.update(snapshot);
+  local.plane.swap(snapshot);
 };
 await serve();
 startApps(first);

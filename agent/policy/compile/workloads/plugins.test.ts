@@ -8,39 +8,68 @@ import { failClosedForm } from "../../fail-closed/closed-form.ts";
 
 const resource = (kind: string, name: string, spec: string) =>
   `{apiVersion: ${kind === "EnvoyFilter" ? "networking.istio.io/v1alpha3" : "extensions.istio.io/v1alpha1"}, kind: ${kind}, metadata: {name: ${name}}, spec: {${spec}}}`;
-const lua = (name: string, spec = "") => resource("TrafficExtension", name, `lua: {inlineCode: s}, ${spec}`);
-const wasm = (name: string, spec = "") => resource("WasmPlugin", name, `url: "https://a.test/m", ${spec}`);
+const lua = (name: string, spec = "") =>
+  resource("TrafficExtension", name, `lua: {inlineCode: s}, ${spec}`);
+const wasm = (name: string, spec = "") =>
+  resource("WasmPlugin", name, `url: "https://a.test/m", ${spec}`);
 const SCRIPT = "name: envoy.lua, config: {inlineCode: s}";
 const inserted = (operation: string, neighbour = "", value = SCRIPT) =>
   `{applyTo: HTTP_FILTER, match: {listener: {filterChain: {filter: {subFilter: {${neighbour && `name: ${neighbour}`}}}}}}, patch: {operation: ${operation}, value: {${value}}}}`;
 const filter = (name: string, ...patches: string[]) =>
-  resource("EnvoyFilter", name, `workloadSelector: {labels: {app: server}}, configPatches: [${patches}]`);
+  resource(
+    "EnvoyFilter",
+    name,
+    `workloadSelector: {labels: {app: server}}, configPatches: [${patches}]`,
+  );
 const compiled = (...documents: string[]) => compileDocuments(documents.join("\n---\n"));
-const pluginsOf = (...documents: string[]) => compiled(...documents).server.workloads[0]?.plugins ?? [];
-const orderOf = (...documents: string[]) => pluginsOf(...documents).map(({ name, phase }) => `${name.split("/")[1]}:${phase}`).join(" ");
+const pluginsOf = (...documents: string[]) =>
+  compiled(...documents).server.workloads[0]?.plugins ?? [];
+const orderOf = (...documents: string[]) =>
+  pluginsOf(...documents)
+    .map(({ name, phase }) => `${name.split("/")[1]}:${phase}`)
+    .join(" ");
 
 test("plug-ins of both kinds are ordered by phase, then descending priority, then name", () => {
-  expect(orderOf(lua("c"), wasm("b"), lua("a"), lua("d", "priority: 1"), wasm("e", "phase: STATS"), lua("f", "phase: AUTHN, priority: -1"), lua("g", "phase: AUTHZ"))).toBe(
-    "f:authn g:authz e:stats d:router a:router b:router c:router",
-  );
+  expect(
+    orderOf(
+      lua("c"),
+      wasm("b"),
+      lua("a"),
+      lua("d", "priority: 1"),
+      wasm("e", "phase: STATS"),
+      lua("f", "phase: AUTHN, priority: -1"),
+      lua("g", "phase: AUTHZ"),
+    ),
+  ).toBe("f:authn g:authz e:stats d:router a:router b:router c:router");
 });
 
 test("EnvoyFilter patches insert their filters relative to Istio's chain", () => {
   const patches = [
-    filter("a", inserted("INSERT_BEFORE", "envoy.router"), inserted("INSERT_BEFORE", "envoy.router")),
+    filter(
+      "a",
+      inserted("INSERT_BEFORE", "envoy.router"),
+      inserted("INSERT_BEFORE", "envoy.router"),
+    ),
     filter("b", inserted("INSERT_BEFORE")),
     filter("c", inserted("INSERT_FIRST")),
     filter("d", inserted("INSERT_AFTER", "envoy.filters.http.jwt_authn")),
     filter("e", inserted("INSERT_AFTER", "envoy.filters.http.rbac")),
     filter("f", inserted("INSERT_BEFORE", "missing")),
   ];
-  expect(orderOf(lua("x", "phase: AUTHZ"), ...patches)).toBe("c:authn b:authn d:authz x:authz e:stats a:router a#2:router f:router");
+  expect(orderOf(lua("x", "phase: AUTHZ"), ...patches)).toBe(
+    "c:authn b:authn d:authz x:authz e:stats a:router a#2:router f:router",
+  );
   expect(compiled(...patches).client.workloads[0]?.plugins).toBeUndefined();
 });
 
 test("a plug-in without `match` sees both directions, and targetRefs only requests to the target", () => {
-  expect(pluginsOf(lua("a"))[0]?.match).toEqual([{ listener: "inbound" }, { listener: "outbound" }]);
-  expect(pluginsOf(lua("a", "match: [{mode: CLIENT, ports: [{number: 80}]}]"))[0]?.match).toEqual([{ listener: "outbound", ports: [80] }]);
+  expect(pluginsOf(lua("a"))[0]?.match).toEqual([
+    { listener: "inbound" },
+    { listener: "outbound" },
+  ]);
+  expect(pluginsOf(lua("a", "match: [{mode: CLIENT, ports: [{number: 80}]}]"))[0]?.match).toEqual([
+    { listener: "outbound", ports: [80] },
+  ]);
   expect(pluginsOf(wasm("a", "targetRef: {kind: Service, name: server}"))).toMatchObject([
     { match: [{ listener: "inbound" }], scope: { services: ["server.default.mesh"] } },
   ]);
@@ -48,27 +77,52 @@ test("a plug-in without `match` sees both directions, and targetRefs only reques
 });
 
 test("a gateway's listeners count as CLIENT, and the mode SERVER gets a warning", () => {
-  const gateway = "{apiVersion: ironmesh.dev/v1, kind: Workload, metadata: {name: edge}, spec: {hosts: [client-vm], serviceAccount: client, process: {agent: true}}}";
-  const { client, problems } = compiled(gateway, lua("a", "match: [{mode: CLIENT}]"), lua("b", "match: [{mode: SERVER}]"));
-  expect(client.workloads.find(({ name }) => name === "edge")?.plugins?.[0]?.match).toEqual([{ listener: "gateway" }]);
-  expect(problems).toMatchObject([{ document: "TrafficExtension default/b", reason: expect.stringContaining("mode CLIENT") }]);
+  const gateway =
+    "{apiVersion: ironmesh.dev/v1, kind: Workload, metadata: {name: edge}, spec: {hosts: [client-vm], serviceAccount: client, process: {agent: true}}}";
+  const { client, problems } = compiled(
+    gateway,
+    lua("a", "match: [{mode: CLIENT}]"),
+    lua("b", "match: [{mode: SERVER}]"),
+  );
+  expect(client.workloads.find(({ name }) => name === "edge")?.plugins?.[0]?.match).toEqual([
+    { listener: "gateway" },
+  ]);
+  expect(problems).toMatchObject([
+    { document: "TrafficExtension default/b", reason: expect.stringContaining("mode CLIENT") },
+  ]);
 });
 
 test("a revision changes with the configuration and the failStrategy, but not with the position", () => {
-  const [plain, moved, ...others] = ["", "priority: 5", "pluginConfig: {a: 1}", "pluginConfig: {a: 2}", "failStrategy: FAIL_OPEN"].map((spec) => pluginsOf(wasm("a", spec))[0]?.revision);
+  const [plain, moved, ...others] = [
+    "",
+    "priority: 5",
+    "pluginConfig: {a: 1}",
+    "pluginConfig: {a: 2}",
+    "failStrategy: FAIL_OPEN",
+  ].map((spec) => pluginsOf(wasm("a", spec))[0]?.revision);
   expect(moved).toBe(plain);
   expect(new Set([plain, ...others]).size).toBe(4);
 });
 
 test("a filter finds its code and its cluster in other EnvoyFilters, and fails closed without the code", () => {
-  const discovered = filter("a", inserted("INSERT_FIRST", "", "name: envoy.lua, config_discovery: {config_source: {ads: {}}, type_urls: [x/envoy.extensions.filters.http.lua.v3.Lua]}"));
-  const endpoint = "{endpoint: {address: {socket_address: {address: server.default.svc.cluster.local, port_value: 80}}}}";
+  const discovered = filter(
+    "a",
+    inserted(
+      "INSERT_FIRST",
+      "",
+      "name: envoy.lua, config_discovery: {config_source: {ads: {}}, type_urls: [x/envoy.extensions.filters.http.lua.v3.Lua]}",
+    ),
+  );
+  const endpoint =
+    "{endpoint: {address: {socket_address: {address: server.default.svc.cluster.local, port_value: 80}}}}";
   const parts = filter(
     "b",
     `{applyTo: EXTENSION_CONFIG, patch: {operation: ADD, value: {${SCRIPT}}}}`,
     `{applyTo: CLUSTER, patch: {operation: ADD, value: {name: auth, type: STRICT_DNS, connect_timeout: 1s, load_assignment: {endpoints: [{lb_endpoints: [${endpoint}]}]}}}}`,
   );
-  expect(pluginsOf(discovered, parts)).toMatchObject([{ code: { source: "s" }, clusters: { auth: { host: "server.default.mesh", port: 80 } } }]);
+  expect(pluginsOf(discovered, parts)).toMatchObject([
+    { code: { source: "s" }, clusters: { auth: { host: "server.default.mesh", port: 80 } } },
+  ]);
   expect(pluginsOf(discovered)).toMatchObject([{ code: { sha256: "" }, failStrategy: "close" }]);
 });
 
@@ -82,17 +136,29 @@ test.each([
 });
 
 test("a plug-in with an unknown field becomes one that rejects the selected workloads' requests", () => {
-  const { resources } = readResources(`${filter("a", inserted("ADD"))}\n---\n${lua("b", "selector: {matchLabels: {app: server}}")}`, "");
+  const { resources } = readResources(
+    `${filter("a", inserted("ADD"))}\n---\n${lua("b", "selector: {matchLabels: {app: server}}")}`,
+    "",
+  );
   expect(resources).toHaveLength(2);
   for (const known of resources) {
-    const newer = JSON.parse(JSON.stringify(known).replace('"inlineCode"', '"newer":1,"inlineCode"'));
-    expect(failClosedForm(newer).document?.spec).toEqual({ selector: { matchLabels: { app: "server" } }, phase: "AUTHN", lua: { inlineCode: expect.stringContaining("503") } });
+    const newer = JSON.parse(
+      JSON.stringify(known).replace('"inlineCode"', '"newer":1,"inlineCode"'),
+    );
+    expect(failClosedForm(newer).document?.spec).toEqual({
+      selector: { matchLabels: { app: "server" } },
+      phase: "AUTHN",
+      lua: { inlineCode: expect.stringContaining("503") },
+    });
   }
 });
 
 test("explain lists the plug-ins of a request, and those that TCP bypasses", () => {
   const directory = snapshotDirectory(compiled(lua("a", "phase: AUTHZ")).server);
-  const notesOf = (port: number) => JSON.stringify(explainQuery(directory, { from: "server", to: "server", port }));
-  expect(notesOf(80)).toMatch(/default\/a runs on the client's host.*default\/a runs before authorization/);
+  const notesOf = (port: number) =>
+    JSON.stringify(explainQuery(directory, { from: "server", to: "server", port }));
+  expect(notesOf(80)).toMatch(
+    /default\/a runs on the client's host.*default\/a runs before authorization/,
+  );
   expect(notesOf(7070)).toContain("this traffic bypasses it");
 });

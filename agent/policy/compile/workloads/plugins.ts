@@ -1,11 +1,12 @@
 // Compiles the TrafficExtensions, WasmPlugins and EnvoyFilters of a workload to its plug-ins.
-import { ROOT_NAMESPACE } from "../../../api/schema/constants.ts";
-import type { ResourceDocument } from "../../../api/schema/document.ts";
-import { ProblemList } from "../inputs/rule.ts";
-import { sortSources } from "../inputs/sources.ts";
+
 import { pinnedDigest } from "../../../api/extensions/module-source.ts";
 import type { PluginCode } from "../../../api/extensions/plugin-code.ts";
+import { ROOT_NAMESPACE } from "../../../api/schema/constants.ts";
+import type { ResourceDocument } from "../../../api/schema/document.ts";
 import { matchesListener, type PluginConfig } from "../../plugins.ts";
+import { ProblemList } from "../inputs/rule.ts";
+import { sortSources } from "../inputs/sources.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { type ChainInputs, type ChainPlugin, pluginChain } from "./plugin-chain.ts";
 import { policyScopeOf } from "./policy-targets.ts";
@@ -47,7 +48,10 @@ export function compilePlugins(inputs: FilterInputs): readonly PluginConfig[] | 
 export function compileAllPlugins(resources: readonly ResourceDocument[]): PluginConfig[] {
   const problems = new ProblemList();
   const sources = sortSources(resources, problems);
-  return pluginConfigs(pluginChain({ sources, rootNamespace: ROOT_NAMESPACE, problems, scopeOf: () => ({}) }).plugins, {});
+  return pluginConfigs(
+    pluginChain({ sources, rootNamespace: ROOT_NAMESPACE, problems, scopeOf: () => ({}) }).plugins,
+    {},
+  );
 }
 
 /** Further plug-ins of one name get the suffixes `#2`, `#3` and so on. */
