@@ -1,6 +1,9 @@
 // Lints valid resources for probable mistakes. For example, a policy that selects no Workload has
 // no effect, usually because of a typo.
 
+import { HostResolver } from "../../agent/policy/match/hosts.ts";
+import { readPatches } from "../../agent/api/extensions/envoy-patches.ts";
+import { specOf } from "../../agent/api/resource.ts";
 import { pluginCodesOf } from "../../agent/api/extensions/plugin-resources.ts";
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { isKindWith, kindOf } from "../../agent/api/kinds.ts";
@@ -44,6 +47,7 @@ export function lint(
       ...lintListeners(one, workloads),
       ...memberless(one, workloads),
       ...avoidablePlugin(one),
+...unknownClusters(one, catalog),
     );
   }
   return found;
@@ -59,6 +63,16 @@ function avoidablePlugin(document: ResourceDocument): Problem[] {
   return Object.keys(wanted).length === 0
     ? []
     : [{ document: titleOf(document), path, reason, severity: "warning" }];
+}
+
+function unknownClusters(document: ResourceDocument, { services }: Candidate["catalog"]): Problem[] {
+  if (document.kind !== "EnvoyFilter") return [];
+  const hosts = new HostResolver(services);
+  return readPatches(specOf(document, "EnvoyFilter").configPatches).patches.flatMap((patch, i) => {
+    if (patch.is !== "cluster" || hosts.find(patch.host, document.metadata.namespace) !== undefined) return [];
+    const reason = `names ${patch.host}, which is no service of the mesh, so calls to it fail: name a service, or the host of a ServiceEntry`;
+    return { document: titleOf(document), path: `spec.configPatches[${i}]`, reason, severity: "warning" };
+  });
 }
 
 /** By kind: the consequence when a selector matches no Workload. */

@@ -1,4 +1,7 @@
 // Tests how a real config server fetches, pins, stores and serves Wasm modules.
+import { once } from "node:events";
+import { createServer } from "node:https";
+import type { AddressInfo } from "node:net";
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
@@ -28,23 +31,16 @@ const [first, second] = [await headersModule(), await pluginModule(onHeaders("")
 const { certificatePem: cert, keyPem: key } = await testServerPem(["localhost"]);
 let served = first;
 let fetches = 0;
-const origin = Bun.serve({
-  hostname: "127.0.0.1",
-  port: 0,
-  tls: { cert, key },
-  fetch(request) {
-    const path = new URL(request.url).pathname;
-    fetches++;
-    const target = { "/moved": "/m", "/loop": "/loop", "/plain": "http://localhost:1/m" }[path];
-    if (target !== undefined) return Response.redirect(target);
-    const body =
-      path === "/huge"
-        ? Buffer.alloc(33 * 1_048_576)
-        : { "/m": served, "/cut": first.slice(0, 99), "/page": "<html>" }[path];
-    return new Response(body, { status: body === undefined ? 404 : 200 });
-  },
+const origin = createServer({ cert, key }, ({ url: path = "" }, response) => {
+  fetches++;
+  const location = { "/moved": "/m", "/loop": "/loop", "/plain": "http://localhost:1/m" }[path];
+  const body = { "/m": served, "/cut": first.slice(0, 99), "/page": "<html>" }[path];
+  if (location !== undefined) response.writeHead(302, { location }).end();
+  else if (path === "/huge") response.end(Buffer.alloc(33 * 1_048_576));
+  else response.writeHead(body === undefined ? 404 : 200).end(body);
 });
-const url = (path: string): string => `https://localhost:${origin.port}${path}`;
+await once(origin.listen(0, "127.0.0.1"), "listening");
+const url = (path: string): string => `https://localhost:${(origin.address() as AddressInfo).port}${path}`;
 let server: GroupServer;
 let host: Credentials;
 
@@ -101,7 +97,7 @@ beforeAll(async () => {
 });
 afterAll(async () => {
   await server.close();
-  await origin.stop(true);
+  origin.close();
   rmSync(root, { recursive: true });
 });
 
@@ -201,6 +197,15 @@ test("apply warns about TCP ports, and about a mesh-wide selector that writers c
   expect(JSON.stringify((await apply(plugin, "?dryRun=1")).body.warnings)).toMatch(
     /writers can change.*does not see port 5432/,
   );
+});
+
+test("apply warns about a cluster that names no service", async () => {
+  const configPatches = ["db.default.svc.cluster.local", "10.0.0.9"].map((address) => ({
+    applyTo: "CLUSTER",
+    patch: { operation: "ADD", value: { name: address, hosts: [{ socket_address: { address, port_value: 80 } }] } },
+  }));
+  const { body } = await apply(resource("EnvoyFilter", "calls", { configPatches }), "?dryRun=1");
+  expect(body.warnings).toMatchObject([{ path: "spec.configPatches[1]" }]);
 });
 
 fullTierTest()(

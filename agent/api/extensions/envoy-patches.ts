@@ -89,7 +89,7 @@ function readPatch(root: ProtoMessage): Patch | undefined {
   }
   const code = readFilterCode(value);
   if (applyTo === "EXTENSION_CONFIG" && code !== undefined) {
-    patch.oneOf("operation", ["ADD"]);
+    patch.oneOf("operation", ["ADD", "REPLACE"]);
     match.withoutEffect(["listener"], "the HTTP_FILTER patch selects the listeners");
     return { is: "extension", name, code };
   }
@@ -104,9 +104,8 @@ function isDiscovered(filter: ProtoMessage): boolean {
   const types = [discovery.value("type_urls")]
     .flat()
     .map((url) => (typeof url === "string" ? url.replace(/^.*\//, "") : ""));
-  return (
-    source.value("ads") !== undefined && types.every((type) => LUA.test(type) || WASM.test(type))
-  );
+  if (source.value("ads") === undefined) source.reject("ads", "is missing: write `ads: {}`, and the filter in an EXTENSION_CONFIG patch");
+  return types.length > 0 && types.every((type) => LUA.test(type) || WASM.test(type));
 }
 
 const POSITION_OF_CLASS = {

@@ -107,7 +107,7 @@ export class PluginModules {
       );
       return {
         ...workload,
-        plugins: workload.plugins.map((one) => this.#runnable(one, before?.plugins)),
+        plugins: workload.plugins.map((one, _, all) => this.#runnable(one, all, before?.plugins)),
       };
     });
     this.#compiled = snapshot;
@@ -124,9 +124,12 @@ export class PluginModules {
     return { ...this.#served, pluginModules };
   }
 
-  #runnable(plugin: PluginConfig, before: readonly PluginConfig[] = []): PluginConfig {
+  #runnable(plugin: PluginConfig, all: readonly PluginConfig[], before: readonly PluginConfig[] = []): PluginConfig {
     const previous = before.find(({ name }) => name === plugin.name);
     if (this.#isReady(plugin) || previous === undefined || !this.#isReady(previous)) return plugin;
+    // An EnvoyFilter's plug-ins are numbered, so an added or removed one changes their names.
+    const isSibling = ({ name }: PluginConfig) => name.split("#")[0] === plugin.name.split("#")[0];
+    if (all.filter(isSibling).length !== before.filter(isSibling).length) return plugin;
     const revision = `${previous.revision.split("+")[0]}+${plugin.revision}`;
     return { ...plugin, code: previous.code, revision };
   }
