@@ -16,13 +16,16 @@ spec:
         ["replace-with-a-random-key"] = "mobile-app",
       }
 
-      function envoy_on_request(handle)
+      local function authenticate(handle)
         local headers = handle:headers()
-        local consumer = consumers[headers:get("x-api-key") or ""]
-        if consumer == nil then
-          handle:respond({[":status"] = "401"}, "missing or unknown API key\n")
-          return
-        end
+        local consumer = assert(consumers[headers:get("x-api-key") or ""])
         headers:remove("x-api-key")
         headers:replace("x-consumer", consumer)
+      end
+
+      -- An uncaught error would let the request continue, so every error leads to the denial.
+      function envoy_on_request(handle)
+        if not pcall(authenticate, handle) then
+          handle:respond({[":status"] = "401"}, "missing or unknown API key\n")
+        end
       end

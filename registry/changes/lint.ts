@@ -1,20 +1,19 @@
 // Lints valid resources for probable mistakes. For example, a policy that selects no Workload has
 // no effect, usually because of a typo.
 
-import { HostResolver } from "../../agent/policy/match/hosts.ts";
 import { readPatches } from "../../agent/api/extensions/envoy-patches.ts";
-import { specOf } from "../../agent/api/resource.ts";
 import { pluginCodesOf } from "../../agent/api/extensions/plugin-resources.ts";
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { isKindWith, kindOf } from "../../agent/api/kinds.ts";
 import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
-import { readKubernetesGateway, readWorkload, titleOf } from "../../agent/api/resource.ts";
+import { readKubernetesGateway, readWorkload, specOf, titleOf } from "../../agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
 import type { TargetRef } from "../../agent/api/schema/target-refs.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
 import type { Problem } from "../../agent/base/result.ts";
+import { HostResolver } from "../../agent/policy/match/hosts.ts";
 import type { Labels } from "../../agent/policy/match/labels.ts";
 import { labelsMatch } from "../../agent/policy/match/labels.ts";
 import { accountOfGroup } from "../model/group-members.ts";
@@ -47,7 +46,7 @@ export function lint(
       ...lintListeners(one, workloads),
       ...memberless(one, workloads),
       ...avoidablePlugin(one),
-...unknownClusters(one, catalog),
+      ...unknownClusters(one, catalog),
     );
   }
   return found;
@@ -65,13 +64,22 @@ function avoidablePlugin(document: ResourceDocument): Problem[] {
     : [{ document: titleOf(document), path, reason, severity: "warning" }];
 }
 
-function unknownClusters(document: ResourceDocument, { services }: Candidate["catalog"]): Problem[] {
+function unknownClusters(
+  document: ResourceDocument,
+  { services }: Candidate["catalog"],
+): Problem[] {
   if (document.kind !== "EnvoyFilter") return [];
   const hosts = new HostResolver(services);
   return readPatches(specOf(document, "EnvoyFilter").configPatches).patches.flatMap((patch, i) => {
-    if (patch.is !== "cluster" || hosts.find(patch.host, document.metadata.namespace) !== undefined) return [];
+    if (patch.is !== "cluster" || hosts.find(patch.host, document.metadata.namespace) !== undefined)
+      return [];
     const reason = `names ${patch.host}, which is no service of the mesh, so calls to it fail: name a service, or the host of a ServiceEntry`;
-    return { document: titleOf(document), path: `spec.configPatches[${i}]`, reason, severity: "warning" };
+    return {
+      document: titleOf(document),
+      path: `spec.configPatches[${i}]`,
+      reason,
+      severity: "warning",
+    };
   });
 }
 

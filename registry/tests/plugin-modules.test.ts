@@ -1,10 +1,11 @@
 // Tests how a real config server fetches, pins, stores and serves Wasm modules.
-import { once } from "node:events";
-import { createServer } from "node:https";
-import type { AddressInfo } from "node:net";
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
+import { once } from "node:events";
 import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { createServer } from "node:https";
+import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import {
@@ -40,7 +41,8 @@ const origin = createServer({ cert, key }, ({ url: path = "" }, response) => {
   else response.writeHead(body === undefined ? 404 : 200).end(body);
 });
 await once(origin.listen(0, "127.0.0.1"), "listening");
-const url = (path: string): string => `https://localhost:${(origin.address() as AddressInfo).port}${path}`;
+const url = (path: string): string =>
+  `https://localhost:${(origin.address() as AddressInfo).port}${path}`;
 let server: GroupServer;
 let host: Credentials;
 
@@ -202,7 +204,10 @@ test("apply warns about TCP ports, and about a mesh-wide selector that writers c
 test("apply warns about a cluster that names no service", async () => {
   const configPatches = ["db.default.svc.cluster.local", "10.0.0.9"].map((address) => ({
     applyTo: "CLUSTER",
-    patch: { operation: "ADD", value: { name: address, hosts: [{ socket_address: { address, port_value: 80 } }] } },
+    patch: {
+      operation: "ADD",
+      value: { name: address, hosts: [{ socket_address: { address, port_value: 80 } }] },
+    },
   }));
   const { body } = await apply(resource("EnvoyFilter", "calls", { configPatches }), "?dryRun=1");
   expect(body.warnings).toMatchObject([{ path: "spec.configPatches[1]" }]);

@@ -104,7 +104,11 @@ function isDiscovered(filter: ProtoMessage): boolean {
   const types = [discovery.value("type_urls")]
     .flat()
     .map((url) => (typeof url === "string" ? url.replace(/^.*\//, "") : ""));
-  if (source.value("ads") === undefined) source.reject("ads", "is missing: write `ads: {}`, and the filter in an EXTENSION_CONFIG patch");
+  if (source.value("ads") === undefined)
+    source.reject(
+      "ads",
+      "is missing: write `ads: {}`, and the filter in an EXTENSION_CONFIG patch",
+    );
   return types.length > 0 && types.every((type) => LUA.test(type) || WASM.test(type));
 }
 

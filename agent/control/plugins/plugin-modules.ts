@@ -124,7 +124,11 @@ export class PluginModules {
     return { ...this.#served, pluginModules };
   }
 
-  #runnable(plugin: PluginConfig, all: readonly PluginConfig[], before: readonly PluginConfig[] = []): PluginConfig {
+  #runnable(
+    plugin: PluginConfig,
+    all: readonly PluginConfig[],
+    before: readonly PluginConfig[] = [],
+  ): PluginConfig {
     const previous = before.find(({ name }) => name === plugin.name);
     if (this.#isReady(plugin) || previous === undefined || !this.#isReady(previous)) return plugin;
     // An EnvoyFilter's plug-ins are numbered, so an added or removed one changes their names.

@@ -13,8 +13,9 @@ import { moduleKey } from "../../policy/plugins.ts";
 import { responseOf, SampleExchange } from "./sample-exchange.ts";
 import { sandboxDeps } from "./sandbox-start.ts";
 
-/** The cost is measured until either bound is reached. The time is within a plug-in's CPU budget. */
-const MEASURED = { requests: 2_000, ms: 200 };
+/** The samples are repeated in batches of doubling size, until one of these bounds is reached. */
+const BATCH_REQUESTS_MAX = 2_048;
+const MEASURE_MS_MAX = 1_000;
 
 interface AdmittedPlugins {
   readonly documents: readonly ResourceDocument[];
@@ -41,31 +42,45 @@ export async function runSamples(
     plugin: runtime.load(config, host),
   }));
   if (plugins.length === 0) return { results: [], costs: [] };
-  const runAll = async () => {
+  const runBatch = async (rounds: number): Promise<PluginTestReport> => {
+    const before = plugins.map(({ config }) => runtime.usage(config.name).cpuMs);
     const results = [];
-    for (const sample of samples) {
+    for (const sample of Array.from({ length: rounds }, () => samples).flat()) {
       current = new SampleExchange(sample, plugins);
       results.push(await current.run());
     }
-    return results;
+    const requests = results.length;
+    const costs = plugins.map(({ config: { name } }, i) => {
+      const { cpuMs, ...usage } = runtime.usage(name);
+      return {
+        plugin: name,
+        requestCpuUs: (1_000 * (cpuMs - (before[i] ?? 0))) / requests,
+        requests,
+        ...usage,
+      };
+    });
+    return { results, costs };
   };
-  const results = await runAll();
-  const untilMs = deps.clock.nowMs() + MEASURED.ms;
-  const isHealthy = results.every(({ failures }) => failures.length === 0);
-  let requests = samples.length;
+  let { results, costs } = await runBatch(1);
+  const untilMs = deps.clock.nowMs() + MEASURE_MS_MAX;
+  // The last batch without a failure counts: the first ones are cold, and a suspended plug-in costs nothing.
   for (
-    ;
-    isHealthy && requests < MEASURED.requests && deps.clock.nowMs() < untilMs;
-    requests += samples.length
-  )
-    await runAll();
-  const costs = plugins.map(({ config: { name } }) => {
-    const { cpuMs, ...usage } = runtime.usage(name);
-    return { plugin: name, requestCpuUs: (1_000 * cpuMs) / requests, requests, ...usage };
-  });
+    let rounds = 2;
+    rounds * samples.length <= BATCH_REQUESTS_MAX &&
+    deps.clock.nowMs() < untilMs &&
+    isHealthy(results);
+    rounds *= 2
+  ) {
+    const batch = await runBatch(rounds);
+    if (!isHealthy(batch.results)) break;
+    costs = batch.costs;
+  }
   for (const { plugin } of plugins) plugin.release();
   return { results, costs };
 }
+
+const isHealthy = (results: PluginTestReport["results"]): boolean =>
+  results.every(({ failures }) => failures.length === 0);
 
 function logInto(current: () => SampleExchange | undefined): Log {
   const at =

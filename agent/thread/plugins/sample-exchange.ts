@@ -110,13 +110,11 @@ export class SampleExchange {
     while (!isDone()) {
       await this.#waiters.until(PAUSE_MS_MAX, isDone);
       if (!isDone())
-        pipeline
-          .waitingStage(message.direction)
-          ?.fail({
-            is: "failure",
-            reason: "timeout",
-            message: `it paused the ${message.direction} for ${PAUSE_MS_MAX} ms`,
-          });
+        pipeline.waitingStage(message.direction)?.fail({
+          is: "failure",
+          reason: "timeout",
+          message: `it paused the ${message.direction} for ${PAUSE_MS_MAX} ms`,
+        });
     }
     return {
       headers: message.headers?.entries() ?? [],

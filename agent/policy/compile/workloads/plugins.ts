@@ -20,13 +20,16 @@ declare module "../../local-workload.ts" {
 
 const FAIL_STRATEGIES = { FAIL_CLOSE: "close", FAIL_OPEN: "open", FAIL_RELOAD: "reload" } as const;
 
+const isGatewayWorkload = ({ spec: { process: processes } }: FilterInputs["workload"]): boolean =>
+  processes.agent === true;
+
 export function compilePlugins(inputs: FilterInputs): readonly PluginConfig[] | undefined {
   const { sources, target, workload, hosts, problems } = inputs;
   if (sources.TrafficExtension.length + sources.EnvoyFilter.length === 0) return undefined;
   const { rootNamespace } = inputs.mesh;
   const scopeOf: ChainInputs["scopeOf"] = (policy) => policyScopeOf(policy, target, rootNamespace);
   const chain = pluginChain({ sources, rootNamespace, problems, scopeOf });
-  const isGateway = workload.spec.process.agent === true;
+  const isGateway = isGatewayWorkload(workload);
   const plugins = chain.plugins.flatMap((plugin) => {
     // `targetRefs` select requests to the targets, not those that the targets send.
     const match = plugin.match.filter(({ listener }) =>
@@ -109,10 +112,7 @@ function warnAboutBypasses(
 ): void {
   const owner = `${workload.namespace}/${workload.name}`;
   const warn = (reason: string) => problems.warn(plugin.rule.title, "spec", reason);
-  if (
-    workload.spec.process.agent === true &&
-    !plugin.match.some(({ listener }) => listener === "gateway")
-  )
+  if (isGatewayWorkload(workload) && !plugin.match.some(({ listener }) => listener === "gateway"))
     warn(
       `does not apply to the listeners of the gateway ${owner}: they need the mode CLIENT or the context GATEWAY`,
     );

@@ -20,11 +20,12 @@ export interface RequestFacts {
   readonly minorVersion: number;
 }
 
+type Messages = Pick<RequestFacts, "pipeline">;
 type Reader = (facts: RequestFacts, proxy: ProxyContext) => PropertyValue | undefined;
 
-const header = (name: string) => (facts: RequestFacts) =>
+const header = (name: string) => (facts: Messages) =>
   facts.pipeline.request.headers?.values(name)[0];
-const responseHeader = ({ pipeline }: RequestFacts, name: string) =>
+const responseHeader = ({ pipeline }: Messages, name: string) =>
   pipeline.response.trailers?.values(name)[0] ?? pipeline.response.headers?.values(name)[0];
 const path = header(":path");
 const numberOf = (text: string | undefined) =>
@@ -40,26 +41,34 @@ const socketAddress = (address: string, port: number): string =>
 const ofCertificate = (facts: RequestFacts, key: Parameters<typeof certificatePart>[1]) =>
   toByteString(certificatePart(inboundOf(facts)?.certificate, key)) || undefined;
 
+const OF_MESSAGES: Readonly<Record<string, (facts: Messages) => PropertyValue | undefined>> = {
+  "request.path": path,
+  "request.url_path": (facts) => path(facts)?.split("?", 1)[0],
+  "request.query": (facts) => path(facts)?.replace(/^[^?]*\??/, ""),
+  "request.host": header(":authority"),
+  "request.scheme": header(":scheme"),
+  "request.method": header(":method"),
+  "request.referer": header("referer"),
+  "request.useragent": header("user-agent"),
+  "request.id": header("x-request-id"),
+  "request.size": (facts) => numberOf(header("content-length")(facts)) ?? 0,
+  "response.code": (facts) => numberOf(responseHeader(facts, ":status")),
+  "response.grpc_status": (facts) => numberOf(responseHeader(facts, "grpc-status")),
+};
+
+/** The attributes that need no connection, for `meshctl plugin test`. */
+export const messageProperty = (name: string, pipeline: Pipeline) =>
+  Object.hasOwn(OF_MESSAGES, name) ? OF_MESSAGES[name]?.({ pipeline }) : undefined;
+
 const OF_REQUEST: ReadonlyMap<string, Reader> = new Map(
   Object.entries<Reader>({
-    "request.path": path,
-    "request.url_path": (facts) => path(facts)?.split("?", 1)[0],
-    "request.query": (facts) => path(facts)?.replace(/^[^?]*\??/, ""),
-    "request.host": header(":authority"),
-    "request.scheme": header(":scheme"),
-    "request.method": header(":method"),
-    "request.referer": header("referer"),
-    "request.useragent": header("user-agent"),
-    "request.id": header("x-request-id"),
-    "request.size": (facts) => numberOf(header("content-length")(facts)) ?? 0,
+    ...OF_MESSAGES,
     "request.protocol": ({ from, minorVersion }) => from?.wireProtocol ?? `HTTP/1.${minorVersion}`,
     "request.time": ({ startMs }, { context, deps }) =>
       deps.clock.wallMs() - (context.nowMs() - startMs),
     "request.duration": ({ startMs }, { context }) => context.nowMs() - startMs,
-    "response.code": (facts) => numberOf(responseHeader(facts, ":status")),
     "response.code_details": ({ pipeline, exchange }) =>
       pipeline.response.headers && exchange?.details,
-    "response.grpc_status": (facts) => numberOf(responseHeader(facts, "grpc-status")),
     "response.total_size": ({ exchange }) => exchange?.responseBytes,
     "source.address": ({ from }) => from && socketAddress(from.peerAddress, from.peerPort),
     "source.port": ({ from }) => from?.peerPort,
