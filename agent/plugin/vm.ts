@@ -188,6 +188,7 @@ export abstract class VmStream implements PluginStream {
   }
 
   setBody(direction: Direction, bytes: Uint8Array): void {
+    requireStack();
     const held = this.#heldBody(direction);
     const change = Math.max(bytes.length - held.length, -held.addedBytes);
     this.#reserve(change);
