@@ -5,6 +5,8 @@ import { write } from "./peers.ts";
 
 export interface EnvoyHop {
   readonly port: number;
+  /** HTTP filters that come before Istio's. */
+  readonly filters?: readonly object[];
   /** Names of `NAME.crt` and `NAME.key` in the benchmark's directory. */
   readonly listenerTls?: {
     readonly certificate: string;
@@ -52,14 +54,14 @@ const tls = (side: "Upstream" | "Downstream", more: object) => ({
   },
 });
 
-function listener(host: HostName, { port, listenerTls }: EnvoyHop) {
+function listener(host: HostName, { port, listenerTls, filters = [] }: EnvoyHop) {
   const routes = [{ match: { prefix: "/" }, route: { cluster: "to", timeout: "0s" } }];
   const http = {
     "@type": `${TYPES}.filters.network.http_connection_manager.v3.HttpConnectionManager`,
     stat_prefix: "http",
     use_remote_address: true,
     route_config: { virtual_hosts: [{ name: "all", domains: ["*"], routes }] },
-    http_filters: HTTP_FILTERS,
+    http_filters: [...filters, ...HTTP_FILTERS],
   };
   const asksClients = listenerTls?.asksClients === true;
   const secured =

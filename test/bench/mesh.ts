@@ -34,6 +34,8 @@ export const CLIENT_UID = 62_302;
  */
 export const SERVER_UID = 62_306;
 
+export const PLUGIN_DIRECTORY = `${DIRECTORY}/plugins`;
+
 const siteOf = (host: string): Site =>
   host === OLD_SITE.a || host === OLD_SITE.b ? OLD_SITE : SITE;
 const programOf = (host: string): string =>
@@ -146,6 +148,8 @@ async function startServer(site: Site): Promise<void> {
   const state = directoryFor(`server-${site.b}`, SERVER_UID);
   const address = addressOf(site.b);
   const command = [programOf(site.b), "server", "--state-dir", state, "--advertise", address];
+  mkdirSync(PLUGIN_DIRECTORY, { recursive: true });
+  if (site === SITE) command.push("--plugin-dir", PLUGIN_DIRECTORY);
   start(site.b, command, { core: LOAD_CORE, uid: SERVER_UID });
   const log = `${DIRECTORY}/meshctl-${site.b}.log`;
   await until("the config server", () => /^config server /m.test(readFileSync(log, "utf8")));
