@@ -34,7 +34,9 @@ export class Envoy implements Disposable {
     const config = {
       admin: { address: loopback(0) },
       layered_runtime: { layers: [{ name: "istio", static_layer: RUNTIME }] },
-      stats_config: { stats_matcher: { reject_all: true } },
+      stats_config: {
+        stats_matcher: { inclusion_list: { patterns: [{ prefix: "wasmcustom." }] } },
+      },
       static_resources: {
         clusters,
         listeners: listeners.map((listener) => ({

@@ -1,8 +1,11 @@
 // Sends calls through a client's agent and through a client's Envoy sidecar. The services are
 // those of test/routes. Both proxies have real sockets, and apps of their own.
+import { readFileSync } from "node:fs";
 import type { Socket } from "node:net";
 import { Loop } from "../../agent/os/loop/loop.ts";
+import { installPlugins } from "../../agent/proxy/filters/plugins/filter.ts";
 import { type RealPlane, realPlane } from "../support/mesh/real-proxy.ts";
+import { sandboxRuntime } from "../support/plugins/sandbox-runtime.ts";
 import {
   APPS,
   compileRules,
@@ -18,7 +21,7 @@ import type { Comparison } from "./compare.ts";
 import { Envoy } from "./envoy.ts";
 import type { Sidecar } from "./istio/http-routes.ts";
 import { type Endpoint, Outbound } from "./istio/outbound.ts";
-import { type Json, readResources } from "./istio/xds.ts";
+import { type Json, readResources, staticCluster } from "./istio/xds.ts";
 
 export const SIDECARS: { readonly [caller: string]: Sidecar } = {
   page: { namespace: "default", labels: { app: "page" } },
@@ -66,7 +69,12 @@ export async function startEnvoy(scenarios: readonly Scenario[]): Promise<Runnin
       });
     return outbound.clusters;
   });
-  const envoy = await Envoy.start(listeners, clusters);
+  const called = endpoints.filter(({ service, port }) => service === "ratings" && port === 9080);
+  const forPlugins = staticCluster(
+    "outbound|9080||ratings.default.mesh",
+    called.map((one) => one.loopbackPort),
+  );
+  const envoy = await Envoy.start(listeners, [...clusters, forPlugins]);
   return {
     apps,
     connect: (i, call) =>
@@ -89,8 +97,14 @@ export async function startAgent(scenarios: readonly Scenario[]): Promise<Runnin
   );
   const bugs: unknown[] = [];
   const loop = new Loop();
+  const urls = scenarios.flatMap(({ yaml }) => yaml.match(/file:[^"]+\.wasm/g) ?? []);
+  const runtime = await sandboxRuntime(
+    loop.wheel,
+    urls.map((url) => readFileSync(new URL(url))),
+  );
   await loop.start();
   const real: RealPlane = realPlane(loop, "vm", {}, (bug) => bugs.push(bug));
+  installPlugins(real.plane, runtime);
   const ports = new Map<string, number>();
   return {
     apps,

@@ -1,5 +1,6 @@
 // Translates VirtualServices and DestinationRules into the outbound listeners and clusters of a
 // sidecar. All services are in namespace `default`.
+import { extensionFilters } from "./extensions.ts";
 import {
   type RouteContext,
   type Sidecar,
@@ -82,7 +83,8 @@ export class Outbound {
         routes: [{ match: { prefix: "/" }, route: passthrough }],
       },
     ].map((host) => ({ ...host, include_request_attempt_count: true }));
-    const filters = protocol === "GRPC-WEB" ? [typed("filters.http.grpc_web.v3.GrpcWeb")] : [];
+    const web = protocol === "GRPC-WEB" ? [typed("filters.http.grpc_web.v3.GrpcWeb")] : [];
+    const filters = [...extensionFilters(this.#resources), ...web];
     return { filter_chains: [{ filters: [connectionManager(this.#resources, hosts, filters)] }] };
   }
 

@@ -70,13 +70,17 @@ function failIfAny(problems: readonly Problem[]): void {
 }
 
 export class DecisionHost {
-  readonly #mesh = new MeshFixture({ network: { latencyMs: 0 } });
+  readonly #mesh: MeshFixture;
   readonly #workload: ResourceDocument;
   readonly #services: NonNullable<WorkloadSpec["services"]>;
   readonly #identity: string;
   #received = "";
 
-  constructor(resources: readonly ResourceDocument[]) {
+  constructor(
+    resources: readonly ResourceDocument[],
+    mesh = new MeshFixture({ network: { latencyMs: 0 } }),
+  ) {
+    this.#mesh = mesh;
     const workload = resources.find(({ kind }) => kind === "Workload");
     if (workload === undefined) throw new Error("nobody is asked: there is no Workload");
     this.#workload = workload;

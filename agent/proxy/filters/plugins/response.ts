@@ -66,6 +66,8 @@ export class FilteredResponse {
   readonly #status: number;
   readonly #reason: string;
   readonly #received: BodyKind;
+  /** True if the headers have a Transfer-Encoding. */
+  readonly #hasCoding: boolean;
   /** Undefined until the head is sent. */
   #encoder: BodyEncoder | undefined;
 
@@ -89,6 +91,7 @@ export class FilteredResponse {
     this.#pipeline = pipeline;
     this.#status = head.status;
     this.#reason = text.slice(head.reasonStart - head.start, head.reasonEnd - head.start);
+    this.#hasCoding = head.isChunked || framing === CHUNKED;
     this.#received = framing.bodyKind;
     this.#headers = new MessageHeaders("response", fields, rules);
     pipeline.addHeaders(pipeline.response, this.#headers);
@@ -150,8 +153,9 @@ export class FilteredResponse {
     declared: string | undefined,
     status: number,
   ): boolean {
-    if (bodyKind === "none") return status !== 204 || status === this.#status;
-    if (bodyKind !== this.#received) return false;
+    if (bodyKind === "none")
+      return status === 204 ? status === this.#status : !this.#hasCoding || declared === undefined;
+    if ((bodyKind === "chunked") !== this.#hasCoding) return false;
     return bodyKind === "length" ? Number(declared) === contentLength : declared === undefined;
   }
 

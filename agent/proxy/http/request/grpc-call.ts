@@ -122,7 +122,7 @@ export class GrpcCall {
     this.status = grpcStatus === undefined ? grpcStatusOfHttp(reply.status) : `${grpcStatus}`;
     const trailers = [
       ["grpc-status", this.status],
-      ["grpc-message", grpcMessage(reply.body.trim())],
+      ["grpc-message", grpcMessage(reply.bytes === undefined ? reply.body.trim() : reply.body)],
     ] as const;
     const web = this.web?.trailersOnlyBody(trailers);
     const type = ["content-type", web?.type ?? "application/grpc"] as const;

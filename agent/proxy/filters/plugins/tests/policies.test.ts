@@ -1,0 +1,134 @@
+// Lua plug-ins against the policies and the identity headers of their workload.
+import { expect, test } from "bun:test";
+import { MeshFixture } from "../../../../../test/support/mesh/mesh-fixture.ts";
+import { sandboxRuntime } from "../../../../../test/support/plugins/sandbox-runtime.ts";
+import {
+  DecisionHost,
+  resourcesOf,
+  tokenOf,
+} from "../../../../../test/support/policy/decision-host.ts";
+import { installPlugins } from "../filter.ts";
+
+const PHASES = ["AUTHN", "AUTHZ", "STATS", "UNSPECIFIED"];
+
+const plugin = (phase: string, onRequest: string, onResponse = ""): string => `---
+apiVersion: extensions.istio.io/v1alpha1
+kind: TrafficExtension
+metadata: { name: ${phase.toLowerCase()} }
+spec:
+  phase: ${phase}
+  lua:
+    inlineCode: ${JSON.stringify(`
+      function envoy_on_request(handle) local headers = handle:headers() ${onRequest} end
+      function envoy_on_response(handle) local headers = handle:headers() ${onResponse} end`)}
+`;
+const policy = (action: string, rule: string): string => `---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: policy }
+spec: { action: ${action}, rules: [${rule}] }
+`;
+const DENY_ADMIN = policy("DENY", "{ to: [{ operation: { paths: [/admin] } }] }");
+const TOKENS = `---
+apiVersion: security.istio.io/v1
+kind: RequestAuthentication
+metadata: { name: users }
+spec:
+  jwtRules:
+    - issuer: login
+      jwks: KEYS OF login
+      outputClaimToHeaders: [{ header: x-user, claim: sub }]
+`;
+
+async function hostWith(...documents: string[]) {
+  const mesh = new MeshFixture({ network: { latencyMs: 0 } });
+  installPlugins(mesh.server.plane, await sandboxRuntime(mesh.clock));
+  const host = new DecisionHost(await resourcesOf(documents.join("")), mesh);
+  return async (path: string, fields = "") => {
+    const request = `GET ${path} HTTP/1.1\r\nhost: server\r\n${fields}\r\n`;
+    const { client, app } = await host.send("default/client", 8080, request, true);
+    return {
+      status: client.text.slice(9, 12),
+      app,
+      response: client.text,
+      warnings: mesh.server.warnings,
+    };
+  };
+}
+
+test.each(PHASES)(
+  "a plug-in in phase %s cannot rewrite a path out of a DENY or into it",
+  async (phase) => {
+    const get = await hostWith(
+      DENY_ADMIN,
+      plugin(phase, 'headers:replace(":path", headers:get("x-to"))'),
+    );
+    expect(await get("/admin", "x-to: /open\r\n")).toMatchObject({ status: "403", app: "" });
+    expect(await get("/open", "x-to: /admin\r\n")).toMatchObject({ status: "403", app: "" });
+    expect(await get("/open", "x-to: /open/../%61dmin\r\n")).toMatchObject({
+      status: "403",
+      app: "",
+    });
+    expect((await get("/open", "x-to: /other\r\n")).app).toStartWith("GET /other HTTP/1.1\r\n");
+  },
+);
+
+test("a plug-in cannot hide a header from a DENY, but can add one that a DENY requires", async () => {
+  const rules = `{ when: [{ key: "request.headers[x-bot]", values: ["*"] }] }, { when: [{ key: "request.headers[x-key]", notValues: ["*"] }] }`;
+  const get = await hostWith(
+    policy("DENY", rules),
+    plugin("AUTHN", 'headers:remove("x-bot") headers:add("x-key", "1")'),
+  );
+  expect(await get("/", "x-bot: 1\r\n")).toMatchObject({ status: "403", app: "" });
+  expect((await get("/")).status).toBe("200");
+});
+
+test("a plug-in can redirect a denial, but cannot turn it into a success", async () => {
+  const withStatus = (status: number) =>
+    hostWith(DENY_ADMIN, plugin("STATS", "", `headers:replace(":status", ${status})`));
+  expect((await (await withStatus(200))("/admin")).status).toBe("403");
+  expect((await (await withStatus(302))("/admin")).status).toBe("302");
+});
+
+test.each(PHASES)(
+  "a plug-in in phase %s cannot forge identity or framing headers",
+  async (phase) => {
+    const names =
+      "x-forwarded-client-cert X_Forwarded_Client_Cert x-forwarded-for x-user x_user x-ironmesh-scheme transfer-encoding connection";
+    const script = `for name in ("${names}"):gmatch("%S+") do
+      pcall(headers.remove, headers, name) pcall(headers.add, headers, name, "forged") pcall(headers.replace, headers, name, "forged")
+    end
+    pcall(headers.add, headers, "x-split", "a\\r\\nx-user: forged")
+    headers:add("x-seen", tostring((headers:get("x-user"))) .. headers:get("x-forwarded-client-cert"):match("/%w+$"))`;
+    const get = await hostWith(TOKENS, plugin(phase, script));
+    const { app, warnings } = await get(
+      "/",
+      "x-user: forged\r\nx-forwarded-client-cert: forged\r\n",
+    );
+    expect(app).not.toContain("forged");
+    expect(app).toContain("x-seen: nil/client\r\n");
+    expect(app).toMatch(/x-forwarded-client-cert: .*sa\/client\r\n/);
+    expect(warnings).toMatchObject([
+      { plugin: `default/${phase.toLowerCase()}`, header: "x-forwarded-client-cert" },
+    ]);
+  },
+);
+
+test("an AUTHN plug-in supplies the token, runs once, and later plug-ins see its claims", async () => {
+  const token = await tokenOf({ signer: "login", claims: { iss: "login", sub: "ada", exp: 600 } });
+  const get = await hostWith(
+    TOKENS,
+    policy("DENY", '{ from: [{ source: { notRequestPrincipals: ["*"] } }] }'),
+    plugin(
+      "AUTHN",
+      'runs = (runs or 0) + 1 headers:add("x-runs", runs) headers:add("authorization", "Bearer " .. headers:get("x-session")) headers:remove("x-session")',
+    ),
+    plugin("AUTHZ", 'headers:add("x-greeting", "hello " .. headers:get("x-user"))'),
+  );
+  const { app } = await get("/", `x-session: ${token}\r\n`);
+  expect(app.match(/x-(runs|greeting|session): .*/g)).toEqual([
+    "x-runs: 1",
+    "x-greeting: hello ada",
+  ]);
+  expect((await get("/")).status).toBe("403");
+});

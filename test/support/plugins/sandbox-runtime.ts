@@ -1,0 +1,23 @@
+// The real sandbox for a data plane in a test.
+import { systemTimers } from "../../../agent/os/sys/clock.ts";
+import type { PluginDeps } from "../../../agent/plugin/deps.ts";
+import { prepareLua } from "../../../agent/plugin/lua/interpreter.ts";
+import { SandboxRuntime } from "../../../agent/plugin/runtime.ts";
+import { Harness, NO_CPU_LIMITS, prepared } from "./harness.ts";
+
+/** Runs any script, and these modules. A plug-in names its module by the SHA-256. */
+export async function sandboxRuntime(
+  timers: PluginDeps["timers"],
+  modules: readonly Uint8Array[] = [],
+): Promise<SandboxRuntime> {
+  const lua = await prepareLua(systemTimers());
+  const entries = modules.map(
+    async (bytes) => [Bun.SHA256.hash(bytes, "hex"), await prepared(bytes)] as const,
+  );
+  const byHash = new Map(await Promise.all(entries));
+  return new SandboxRuntime(NO_CPU_LIMITS, {
+    ...new Harness().deps,
+    timers,
+    moduleOf: (code) => (code.is === "lua" ? lua : byHash.get(code.sha256)),
+  });
+}
