@@ -25,6 +25,7 @@ import { watchUnstoredSecrets } from "./control/identity/gateway-secrets.ts";
 import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
 import { issuerKeyStore } from "./control/identity/jwks-store.ts";
 import { LazyPlugins } from "./control/plugins/lazy-plugins.ts";
+import { LazyQuotas } from "./control/session/lazy-quotas.ts";
 import { shutDown } from "./control/shutdown.ts";
 import { AGENT_VERSION, type AgentOptions } from "./control/state/options.ts";
 import { Subsystems } from "./control/state/subsystem.ts";
@@ -129,6 +130,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     },
     publish: (keys) => threads.publishIssuerKeys(keys),
   });
+  const quotas = new LazyQuotas({ ...common, access: () => control()?.quotaAccess });
   const threads: DataThreads = new DataThreads({
     ...common,
     plugins,
@@ -150,6 +152,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     onHostChanged: () => host.onChanged(),
     onServing: (epoch, version) => activator.onServing(epoch, version),
     onMoving: (thread, message) => upgrade.moves.onMessage(thread, message),
+    onQuota: ({ handle }, message) => quotas.onMessage(handle, message),
     onSeries: (series) => metrics.onSeries(series),
     onFatal: fatalError.reject,
   });
@@ -216,6 +219,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     upgrade,
     metrics,
     systemd,
+    quotas,
     memoryTrimmer,
   };
   const activator: SnapshotActivator = new SnapshotActivator({ ...core, threadCount });

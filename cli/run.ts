@@ -32,6 +32,7 @@ import { addAudit } from "./commands/observe/audit.ts";
 import { addDashboard } from "./commands/observe/dashboard.ts";
 import { addEdges } from "./commands/observe/edges.ts";
 import { addExplain } from "./commands/observe/explain.ts";
+import { addQuota } from "./commands/observe/quota.ts";
 import { addStat } from "./commands/observe/stat.ts";
 import { addStatus } from "./commands/observe/status.ts";
 import { addLogs, addTap } from "./commands/observe/tap.ts";
@@ -68,7 +69,7 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
     addSecret,
     addPlugin,
   ],
-  "Observe traffic": [addDashboard, addStat, addEdges, addTop, addTap, addLogs],
+  "Observe traffic": [addDashboard, addStat, addEdges, addQuota, addTop, addTap, addLogs],
   Troubleshoot: [addStatus, addCheck, addExplain, addConfig, addMembers],
   "Manage hosts": [addHost, addGrant, addUpgrade],
   "Run this host": [addAgent, addRedirect, addRenew, addContainers, addLeave],

@@ -74,6 +74,7 @@ import {
   statusesQuery,
   statusesShareOf,
 } from "./push/mesh-sessions.ts";
+import { Quotas, usageQuery } from "./quota/quotas.ts";
 import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
 import type { ConsulAccess } from "./store/open-consul.ts";
@@ -314,6 +315,12 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         (await postJson(new URL(READY_PATH, url), {}, serverTls(trust(), undefined))).ok,
       handOver: () => hub.handOver(),
     });
+    const quotas = new Quotas({
+      ...deps,
+      store: store.quotas,
+      others,
+      ownUrls: () => names.urls(port),
+    });
     const localAccess = createLocalAccess(stateFiles);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
     const app = createApp({
@@ -324,6 +331,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       traffic,
       others,
       meshSessions,
+      quotas,
       ownId,
       ownUrls: () => names.urls(port),
       issuer,
@@ -383,6 +391,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route(
       "/",
       viewRoutes({
+        quotas,
+        limits,
         store,
         mesh,
         hub,
@@ -441,10 +451,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       session: topic(liveQuery, ({ host }) => meshSessions.liveHere(host)),
       capabilities: async () => capabilitiesShareOf(hub),
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
+      quotas: topic(usageQuery, (query) => quotas.usageHere(query)),
       minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
     };
     app.route("/", shareRoutes({ trustDomain: config.trustDomain, ownId }, topics));
-    const sessions = new Sessions(config, { hub, store, clock, timers, log, limits });
+    const sessions = new Sessions(config, { hub, quotas, store, clock, timers, log, limits });
     const credentials = await issuer.issueServer(names.certify());
     await signer.adopt(credentials);
     const listener = new Listener(
@@ -457,6 +468,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       },
     );
     ({ port } = await listener.listen(config.listen.address, config.listen.port));
+    hub.onPublished = ({ facts }) => quotas.update(facts);
+    quotas.update(hub.latest?.facts ?? EMPTY_MESH_INDEX);
     await localAccess.open({
       server: urlOf(localAddressOf(config.listen.address), port),
       caPem: issuer.trustBundle.join(""),
@@ -503,6 +516,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         addresses?.stop();
         duplicates.stop();
         absent.stop();
+        await quotas.close();
         await presence.stop();
         await sources.stop();
         await catalogLink?.end();

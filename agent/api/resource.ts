@@ -65,3 +65,9 @@ export function canonicalJson(value: unknown): string {
     return Object.fromEntries(sorted.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0)));
   });
 }
+
+/** The number of limits with `scope: MESH` in a resource of any kind. */
+export const meshLimitCount = (doc: ResourceDocument): number =>
+  doc.kind === "RateLimit"
+    ? specOf(doc, "RateLimit").limits.filter(({ scope }) => scope === "MESH").length
+    : 0;

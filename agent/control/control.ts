@@ -4,6 +4,7 @@
 
 import { hostIdentity } from "../api/schema/spiffe.ts";
 import type { DecisionResponse } from "../api/session/decisions.ts";
+import { QUOTA_PATH } from "../api/session/session.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import { Lazy } from "../base/lazy.ts";
 import type { Log } from "../base/log.ts";
@@ -29,6 +30,7 @@ import { PkiCertificateMaker } from "./identity/csr.ts";
 import { GatewaySecrets } from "./identity/gateway-secrets.ts";
 import { DiskIdentityFiles } from "./identity/identity-files.ts";
 import { EdgeReporter } from "./session/edge-reporter.ts";
+import type { QuotaAccess } from "./session/quota-client.ts";
 import { RolloutReporter } from "./session/rollout-reporter.ts";
 import { ServerSession, type SessionDeps } from "./session/server-session.ts";
 import { StorageReporter } from "./session/storage-reporter.ts";
@@ -94,6 +96,8 @@ export interface Control {
   /** For one-off requests to the config server. */
   readonly client: ServerClient;
   readonly trust: TrustBundle;
+  /** Stays usable after stop(). */
+  readonly quotaAccess: QuotaAccess;
   /** Resolves after an attempt to store all state. */
   stop(): Promise<void>;
   /** Restarts after stop(), when the successor process failed to take over. */
@@ -218,6 +222,10 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     session,
     client,
     trust,
+    quotaAccess: {
+      transport: new WebSocketTransport({ ...deps, tls, path: QUOTA_PATH }),
+      servers: () => choice.servers,
+    },
     stop: async () => {
       isStopped = true;
       adoptSteps.value?.stop();

@@ -33,6 +33,7 @@ export interface Components {
   control(): Control | undefined;
   readonly plugins: LazyPlugins;
   readonly names: DnsCache;
+  readonly quotas: Subsystem;
   readonly issuerKeys: JwksRefresher;
   readonly metrics: MetricsExport;
   readonly logs: AgentLogs;
@@ -112,6 +113,7 @@ export function subsystemsOf(components: Components): Subsystem[] {
       stop: () => components.plugins.value?.stop(),
       warnings: () => components.plugins.value?.warnings ?? [],
     },
+    components.quotas,
     { apply: (snapshot) => names.update(snapshot) },
     {
       apply: (snapshot) => issuerKeys.update(snapshot),

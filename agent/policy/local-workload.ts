@@ -93,6 +93,22 @@ export interface RateLimit {
    * bucket is free. A changed rate gets a new slot.
    */
   readonly slot: number;
+  /** The path of a claim, as for claimAt(). */
+  readonly byClaim?: readonly string[] | undefined;
+  /** Canonical hosts of the called services. Absent: the limit counts inbound traffic. */
+  readonly outboundHosts?: readonly string[] | undefined;
+  readonly isDryRun?: true | undefined;
+  readonly hasResponseHeaders?: true | undefined;
+  /** Present if all hosts count together. Such a limit has no slot. */
+  readonly mesh?: MeshScope | undefined;
+}
+
+interface MeshScope {
+  readonly timeoutMs: number;
+  /** Requests pass while no config server responds. */
+  readonly failsOpen: boolean;
+  /** The response header with a request's cost, in lower case. */
+  readonly costHeader: string | undefined;
 }
 
 export interface GatewaySettings {

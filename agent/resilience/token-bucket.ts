@@ -57,6 +57,10 @@ export function returnToken(slots: Slots, at: number, rate: Rate): void {
   release(slots, at, rate.cost);
 }
 
+/** Whole tokens in the bucket at the last takeToken(). */
+export const tokensLeft = (slots: Slots, at: number, rate: Rate): number =>
+  Math.floor((rate.capacity - slots.read(at)) / rate.cost);
+
 /** Milliseconds until the bucket is full again, if no more tokens are taken. */
 export const msUntilFull = (slots: Slots, at: number, rate: Rate): number =>
   Math.ceil(slots.read(at) / rate.gain) * rate.stepMs;

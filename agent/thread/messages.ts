@@ -10,6 +10,7 @@ import type { SnapshotPiece } from "../policy/lookup/snapshot-chunks.ts";
 import type { HboneDialer } from "../protocol/http2/pools/hbone-dialer.ts";
 import type { DnsRefresher } from "../proxy/dns/refresher.ts";
 import { jwtAuthenticators } from "../proxy/filters/jwt.ts";
+import type { ThreadTokens } from "../quota/thread-tokens.ts";
 import type { Drain, DrainDeps } from "./drain.ts";
 import type { HeartbeatSender } from "./heartbeats.ts";
 import type { Rebalancer } from "./rebalance.ts";
@@ -25,6 +26,7 @@ export interface MessageDeps extends DrainDeps {
   readonly decisions: DenialLog;
   readonly calls: ReturnType<typeof threadCalls>;
   readonly lookups: Lazy<DnsRefresher>;
+  readonly quotaTokens: Lazy<ThreadTokens>;
   readonly heartbeatSender: HeartbeatSender;
   readonly handover: RelayHandover;
   readonly rebalancer: Rebalancer;
@@ -49,6 +51,9 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       }
       case "snapshot":
         deps.onSnapshotPiece(message.piece);
+        return;
+      case "quota":
+        deps.quotaTokens.value?.onMessage(message.quota);
         return;
       case "hosts":
         plane.hostsChanged();

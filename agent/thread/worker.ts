@@ -46,7 +46,7 @@ import { OpaqueStreams } from "../protocol/mesh/tcp/opaque-streams.ts";
 import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
 import { namesOf } from "../proxy/dns/server.ts";
-import { plugins } from "../proxy/filters/chain.ts";
+import { plugins, quota } from "../proxy/filters/chain.ts";
 import { ALPN_HTTP, ALPN_HTTP2_APP } from "../proxy/upstream/mesh-alpn.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
 import { DemoPorts } from "./demo-ports.ts";
@@ -343,11 +343,16 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   };
   const logExports = () => telemetry.logExports();
   const modules = new ThreadModules();
+  const quotaTokens = new Lazy(async () => {
+    const { installQuota } = await import("../proxy/filters/quota/filter.ts");
+    return installQuota(plane, (message) => send({ type: "quota", quota: message }));
+  });
   const filterLoaders: readonly FilterLoader[] = [
     [
       plugins,
       async () => (await import("./plugins/start-plugins.ts")).startPlugins(plane, modules, send),
     ],
+    [quota, async () => void (await quotaTokens.load())],
   ];
   const loadAndServe = (snapshot: Snapshot): void => {
     const next = (): void =>
@@ -374,6 +379,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     decisions,
     calls,
     lookups,
+    quotaTokens,
     heartbeatSender,
     handover,
     rebalancer,

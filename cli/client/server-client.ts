@@ -49,6 +49,7 @@ import {
   type ValidateResponse,
 } from "../../agent/api/operator/operator-api.ts";
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
+import type { QuotasQuery, QuotasResponse } from "../../agent/api/operator/quotas.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import { problemText } from "../../agent/api/problem-text.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -298,6 +299,10 @@ export class ServerClient {
 
   rollouts(): Promise<RolloutsResponse> {
     return this.#call("GET", "/v1/rollouts");
+  }
+
+  quotas({ limit = "", consumer = "" }: QuotasQuery): Promise<QuotasResponse> {
+    return this.#call("GET", `/v1/quotas?${new URLSearchParams({ limit, consumer })}`);
   }
 
   steerRollout(namespace: string, name: string, request: RolloutRequest): Promise<RolloutStatus> {

@@ -7,6 +7,7 @@ import type {
 } from "../../agent/policy/authorization-rules.ts";
 import type { GatewayHttp, GatewayTcp } from "../../agent/policy/gateway-ports.ts";
 import type { FilterConfig, LocalWorkload, RateLimit } from "../../agent/policy/local-workload.ts";
+import { rateText } from "../../agent/policy/lookup/rate-limits.ts";
 import type {
   ClaimMatch,
   Destination,
@@ -218,14 +219,16 @@ const sharesText = ({
   `callers share ${maxRequests ?? "as many"} requests at once${maxRequests === undefined ? " as measured" : ""}; ${queueRequests} of each may wait ${queueMs} ms`;
 
 function limitText(limit: RateLimit): string {
-  const { requests, perMs, burst, to, byIdentity, byAddress, byHeader } = limit;
+  const { to, outboundHosts, byIdentity, byAddress, byClaim, byHeader } = limit;
   const by = [
     byIdentity ? "identity" : "",
     byAddress === true ? "client address" : "",
+    byClaim === undefined ? "" : `claim ${byClaim.join(".")}`,
     byHeader === undefined ? "" : `header ${byHeader}`,
   ];
   const parts = [
-    `at most ${requests} requests in ${perMs} ms, ${burst} at once`,
+    `at most ${rateText(limit)}`,
+    outboundHosts === undefined ? "" : `outbound to ${outboundHosts.join(", ")}`,
     to.length === 0 ? "" : `to ${to.map(fieldsText).join(" or ")}`,
     by.join("") === "" ? "" : `for each ${by.filter((one) => one !== "").join(" and ")}`,
   ];

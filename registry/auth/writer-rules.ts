@@ -11,7 +11,8 @@ import {
   writableNamespaces,
   writerOf,
 } from "../../agent/api/operator/roles.ts";
-import { type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
+import { meshLimitCount, type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
+import { MESH_LIMITS_MAX } from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "../../agent/api/schema/regex.ts";
 import type { Problem } from "../../agent/base/result.ts";
@@ -171,6 +172,7 @@ function quotaProblems(
       `routes (matches times destinations times hosts; a wildcard host counts as ${WILDCARD_HOSTS})`,
       routeCountOf,
     ],
+    [MESH_LIMITS_MAX / 16, "limits with `scope: MESH`", meshLimitCount],
     [REGEX_SIZE_SUM_MAX, "instructions in regexes", ({ spec }) => regexSizeIn(spec)],
     [
       NAMESPACE_POLICY_VALUES_MAX,

@@ -3,7 +3,8 @@
 // depends on the whole mesh. A full compile measures it, and each slice adds its growth to that
 // figure.
 
-import { titleOf } from "../../agent/api/resource.ts";
+import { meshLimitCount, titleOf } from "../../agent/api/resource.ts";
+import { MESH_LIMITS_MAX } from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import {
@@ -66,7 +67,7 @@ export class DryCompiler {
     const compiled =
       (await this.#compileSlice(change, sample)) ?? (await this.#compileWhole(change, sample));
     return {
-      problems: compiled.problems,
+      problems: [...compiled.problems, ...tooManyMeshLimits(change)],
       adopt: () => {
         this.#baseline = compiled.baseline;
       },
@@ -139,6 +140,16 @@ export class DryCompiler {
   #tooMuchWork() {
     return { problems: [TOO_MUCH_WORK], baseline: this.#baseline };
   }
+}
+
+function tooManyMeshLimits({ put, candidate }: ProposedChange): Problem[] {
+  if (!put.some(meshLimitCount)) return [];
+  const count = candidate.state.resources.reduce(
+    (sum, one) => sum + meshLimitCount(one.document),
+    0,
+  );
+  const reason = `the mesh would have more than ${MESH_LIMITS_MAX} limits with \`scope: MESH\`: delete some, or combine them with \`by\``;
+  return count > MESH_LIMITS_MAX ? [{ path: "", reason, severity: "error" }] : [];
 }
 
 /** Dry-compiles the mesh with the change. Undefined: the change exceeds its work limit. */

@@ -6,6 +6,7 @@ import { getCookie } from "hono/cookie";
 import type { NamesPage } from "../../agent/api/operator/page-views.ts";
 import { refuse } from "../http/errors.ts";
 import type { Bindings } from "../http/peer.ts";
+import { type QuotaRoutesDeps, serveUsage } from "../http/quota/routes.ts";
 import { explainBody } from "../http/routes/explain.ts";
 import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
 import { resourceNameOf } from "../model/resource-reach.ts";
@@ -17,7 +18,10 @@ import { explainPage, parseExplainQuery } from "./views/explain-view.ts";
 import { type HostsDeps, hostPage, hostsPage } from "./views/hosts-view.ts";
 import { type PoliciesDeps, policiesPage, resourcePage } from "./views/policies-view.ts";
 
-type ViewDeps = HostsDeps & PoliciesDeps & ChangesDeps & { readonly sessions: OperatorSessions };
+type ViewDeps = HostsDeps &
+  PoliciesDeps &
+  ChangesDeps &
+  QuotaRoutesDeps & { readonly sessions: OperatorSessions };
 
 const VERSION = /^[1-9]\d{0,14}$/;
 
@@ -38,6 +42,10 @@ export function viewRoutes(deps: ViewDeps) {
       ),
     )
     .get("/certificates", async (c) => send(c, await certificatesPage(deps)))
+    .get("/quotas", async (c) => {
+      const session = await deps.sessions.find(getCookie(c, COOKIE, "host"));
+      return serveUsage(c, session ?? { operator: "", roles: [] }, deps);
+    })
     .get("/policies", async (c) => send(c, await policiesPage(deps)))
     .get("/resource", async (c) => {
       const { kind = "", namespace = "", name = "" } = c.req.query();

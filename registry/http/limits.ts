@@ -186,6 +186,10 @@ export class Limits {
   poll(operator: string): number {
     return this.#polls.take(operator);
   }
+  /** A listing visits every bucket, so it counts as several polls. */
+  quotaListing(operator: string): number {
+    return this.#polls.take(`quotas ${operator}`, 5);
+  }
   certificates(host: string, remoteAddress: string | undefined, count: number): number {
     return this.#chargeRejection(this.#certificates.take(host, count), remoteAddress);
   }

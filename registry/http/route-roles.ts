@@ -23,6 +23,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/status": "read",
   "GET /v1/members": "read",
   "GET /v1/graph": "read",
+  "GET /v1/quotas": "read",
   "GET /v1/rollouts": "read",
   "GET /v1/grants": "read",
   "GET /v1/tokens": "read",

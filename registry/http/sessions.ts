@@ -8,6 +8,7 @@ import {
   ADDRESSES_MAX,
   type ApiError,
   PROCESS_HEADER,
+  QUOTA_PATH,
 } from "../../agent/api/session/session.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -15,11 +16,13 @@ import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { AGENT_MESSAGE_BYTES_MAX } from "../push/agent-messages.ts";
 import type { AgentPeer, AgentSession, SessionSocket } from "../push/agent-session.ts";
 import type { Hub } from "../push/hub.ts";
-import { type Store, StoreUnavailable } from "../store/store.ts";
+import type { Quotas } from "../quota/quotas.ts";
+import { type HostRecord, type Store, StoreUnavailable } from "../store/store.ts";
 import { Admission } from "./admission.ts";
 import { hostOf } from "./host-of.ts";
 import type { Limits } from "./limits.ts";
 import { bindingsOf } from "./listener.ts";
+import { serveQuota } from "./quota/connection.ts";
 import { textFrame } from "./text-frame.ts";
 
 export const SESSION_PATH = "/v1/session";
@@ -28,6 +31,7 @@ export const PING_INTERVAL_MS = 10_000;
 
 export interface SessionsDeps {
   readonly hub: Hub;
+  readonly quotas: Quotas;
   readonly store: Store;
   readonly clock: Clock;
   readonly timers: Timers;
@@ -71,7 +75,7 @@ export class Sessions {
   }
 
   async #admit(request: IncomingMessage, socket: TLSSocket, head: Buffer): Promise<void> {
-    if (request.url !== SESSION_PATH) {
+    if (request.url !== SESSION_PATH && request.url !== QUOTA_PATH) {
       refuse(socket, 404, "no_such_route", "no session endpoint at this path");
       return;
     }
@@ -81,6 +85,7 @@ export class Sessions {
       refuse(socket, 401, "not_a_host", host.error);
       return;
     }
+    if (request.url === QUOTA_PATH) return this.#admitQuota(request, socket, head, host.value);
     const { name } = host.value;
     if (this.#deps.hub.isHandedOver(name)) {
       refuse(socket, 503, "store_unavailable", "this server cannot reach Consul: use another one");
@@ -106,6 +111,35 @@ export class Sessions {
         validity,
       ),
     );
+  }
+
+  async #admitQuota(
+    request: IncomingMessage,
+    socket: TLSSocket,
+    head: Buffer,
+    host: HostRecord,
+  ): Promise<void> {
+    const { quotas, limits, hub, timers, log } = this.#deps;
+    const bindings = bindingsOf(socket);
+    const server = await quotas.server;
+    if (limits.request(bindings) > 0)
+      return refuse(socket, 429, "too_many_requests", "too many connections");
+    if (server === undefined)
+      return refuse(socket, 503, "quota_unavailable", "the mesh has no mesh-wide rate limit");
+    if (socket.destroyed) return;
+    const notAfterMs = bindings.peer.is === "verified" ? bindings.peer.notAfterMs : 0;
+    const isAuthorized = (): boolean => {
+      const now = hub.recordOf(host.name);
+      return (
+        Date.now() < notAfterMs &&
+        now?.memberSinceMs === host.memberSinceMs &&
+        now.minIssuedAtMs === host.minIssuedAtMs
+      );
+    };
+    this.#server.handleUpgrade(request, socket, head, (ws) => {
+      ws.on("close", keepAlive(ws, timers));
+      serveQuota(ws, host.name, { server, log, isAuthorized });
+    });
   }
 
   #serve(

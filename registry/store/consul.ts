@@ -12,6 +12,7 @@ import type { MeshTables } from "./consul-tables.ts";
 import { planJoins } from "./joins.ts";
 import { consulModules } from "./modules/consul-modules.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
+import { ConsulQuotas } from "./quota/consul.ts";
 import { Sealer } from "./seal.ts";
 import type {
   Access,
@@ -36,6 +37,7 @@ import type {
 
 export class ConsulStore implements Store {
   readonly modules: ModuleStore;
+  readonly quotas: ConsulQuotas;
   readonly #state: ConsulState;
   readonly #exchanges: Readonly<Record<ExchangeTopic, ConsulExchange>>;
 
@@ -43,7 +45,9 @@ export class ConsulStore implements Store {
     state: ConsulState,
     modules: ModuleStore,
     exchangeOf: (topic: ExchangeTopic) => ConsulExchange,
+    quotas: ConsulQuotas,
   ) {
+    this.quotas = quotas;
     this.#state = state;
     this.modules = modules;
     this.#exchanges = { rollouts: exchangeOf("rollouts"), servers: exchangeOf("servers") };
@@ -60,6 +64,7 @@ export class ConsulStore implements Store {
       state,
       consulModules(config.prefix, deps.consul),
       (topic) => new ConsulExchange(config.prefix, topic, { ...deps, sealer }),
+      new ConsulQuotas(config.prefix, { ...deps, sealer }),
     );
   }
 

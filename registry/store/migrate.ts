@@ -10,6 +10,7 @@ import type { ConsulStoreDeps, InitialState } from "./consul-state.ts";
 import { copyModules } from "./modules/module-store.ts";
 import { type ConsulStoreOptions, openConsulStore } from "./open-consul.ts";
 import { embeddedFile, openSqlite } from "./open-embedded.ts";
+import { copyQuotas } from "./quota/quota-store.ts";
 import type { AuditRecord, Store } from "./store.ts";
 
 export interface MigrationSummary {
@@ -47,6 +48,7 @@ export async function migrateToConsul(
       deps,
     );
     const { resources, hosts, version } = await consul.state();
+    if (hasMoved) await copyQuotas(embedded.quotas, consul.quotas);
     // A second run completes an interrupted copy.
     await copyModules(embedded.modules, consul.modules).finally(() => consul.close());
     if (hasMoved) return { version, resources: resources.length, hosts: hosts.length };

@@ -11,6 +11,7 @@ import { CHANGES_START, readAuditLine } from "./audit-line.ts";
 import { planJoins } from "./joins.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
 import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
+import { QUOTA_SCHEMA, SqliteQuotas } from "./quota/sqlite.ts";
 import { isBefore, StoreRolledBack } from "./rollback.ts";
 import { SqliteState } from "./sqlite-state.ts";
 import type {
@@ -71,6 +72,7 @@ create table discovered (name text primary key, record text not null) strict, wi
 create table task (name text primary key, record text not null) strict, without rowid;
 create table secret (name text primary key, sealed text not null) strict, without rowid;
 ${MODULE_TABLE}
+${QUOTA_SCHEMA}
 -- Each join counts its group's members.
 create index host_group on host (json_extract(record, '$.group.name'));
 `;
@@ -95,6 +97,7 @@ interface AuditRow {
 }
 
 export class SqliteStore implements Store {
+  readonly quotas: SqliteQuotas;
   readonly #db: DatabaseSync;
   readonly #state: SqliteState;
   /** Prepared statements by SQL text. Bounded by the statements in this file. */
@@ -126,6 +129,7 @@ export class SqliteStore implements Store {
       throw cause;
     }
     this.#state = new SqliteState(this.#db);
+    this.quotas = new SqliteQuotas(this.#db, (run) => this.#transaction(run));
   }
 
   /** Writes nothing to an existing store, so that a server starts on a full disk. */

@@ -14,6 +14,7 @@ import { matchesPattern } from "../../agent/api/session/join-token.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "./audit-classes.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
+import type { QuotaStore } from "./quota/quota-store.ts";
 
 /**
  * `epoch` rises when the whole state is replaced, and `version` with every change that agents can
@@ -320,6 +321,7 @@ export type ExchangeTopic = "rollouts" | "servers";
 /** Writes, and reads of data that is not in memory, reject with StoreUnavailable. */
 export interface Store {
   readonly modules: ModuleStore;
+  readonly quotas: QuotaStore;
   position(): Promise<Position>;
   /** Like position(), but first updates this server's replica. Rejects after a rollback. */
   confirmedPosition(): Promise<Position>;
@@ -409,7 +411,7 @@ export const DEAD_TOKEN_RETENTION_MS = 30 * 86_400_000;
  * The maximum clock skew between a mesh's servers. Together with the backdating of certificates it
  * stays below CLOCK_OFF_MS.
  */
-const SERVER_SKEW_MAX_MS = 20_000;
+export const SERVER_SKEW_MAX_MS = 20_000;
 
 /**
  * A previous machine with this name may hold a very recent certificate from a server whose clock is

@@ -9,8 +9,8 @@ import {
   dnsLabel,
   duration,
   fields,
-  period,
   nonEmptyList,
+  period,
 } from "../schema/schema-parts.ts";
 import { operation, selector } from "../security/security.ts";
 
@@ -143,7 +143,7 @@ const limitFields = fields({
     ),
 });
 
-type Limit = z.infer<typeof limitFields>;
+export type LimitSpec = z.infer<typeof limitFields>;
 type Report = (reason: string, ...path: string[]) => void;
 
 const limit = limitFields.check(
@@ -157,7 +157,7 @@ const limit = limitFields.check(
   }),
 );
 
-function checkMeshScope(given: Limit, perMs: number, report: Report): void {
+function checkMeshScope(given: LimitSpec, perMs: number, report: Report): void {
   const { requests, burst = requests } = given;
   const burstMin = Math.ceil((requests * MESH_REFILL_MS_MIN) / perMs);
   if (burst < burstMin)
@@ -168,7 +168,7 @@ function checkMeshScope(given: Limit, perMs: number, report: Report): void {
   if (timeout.ok && timeout.value > TIMEOUT_MS_MAX) report("must be at most 10s", "timeout");
 }
 
-function checkHostScope(given: Limit, perMs: number, report: Report): void {
+function checkHostScope(given: LimitSpec, perMs: number, report: Report): void {
   const { requests, burst = requests } = given;
   for (const field of ["cost", "failureMode", "timeout"] as const)
     if (given[field] !== undefined) report("needs `scope: MESH`", field);

@@ -21,3 +21,6 @@ export const GOSSIP_PORT = 15946;
 
 /** TCP and UDP port for traffic between agents. */
 export const MESH_PORT = 15008;
+
+/** Limits with `scope: MESH` in one mesh. Each write of the quota leader lists them all. */
+export const MESH_LIMITS_MAX = 512;

@@ -96,6 +96,7 @@ export interface AgentWarning {
     | "metric_series_overflow"
     | "metrics_certificate_failed"
     | "plugin_unavailable"
+    | "quota_unavailable"
     | "snapshot_lost"
     | "state_write_failed";
   readonly message: string;

@@ -413,3 +413,6 @@ export const NOT_ENTITLED_CLOSE_CODE = 4403;
  * treats the file as an operator's decision and does not rejoin.
  */
 export const REMOVED_FILE = "removed";
+
+/** The WebSocket on which agents request tokens (agent/quota/messages.ts). */
+export const QUOTA_PATH = "/v1/quota-session";

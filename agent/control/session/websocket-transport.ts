@@ -9,6 +9,8 @@ import type { Connection, ConnectionEvents, Transport } from "./server-session.t
 export const SESSION_PATH = "/v1/session";
 
 export interface TransportDeps {
+  /** Default: SESSION_PATH. */
+  readonly path?: string;
   /** Called for each connection, so that the next one uses a renewed certificate. */
   tls(): ServerTlsOptions;
   hostAddresses(): readonly string[];
@@ -51,7 +53,7 @@ export class WebSocketTransport implements Transport {
     serverUrl: string,
     events: ConnectionEvents,
   ): WebSocket {
-    const url = new URL(SESSION_PATH, serverUrl);
+    const url = new URL(this.#deps.path ?? SESSION_PATH, serverUrl);
     url.protocol = "wss:";
     const bounds = { maxPayload: MESSAGE_BYTES_MAX, perMessageDeflate: false };
     // The package's types declare a boolean for checkServerIdentity, but node:tls, which runs it,

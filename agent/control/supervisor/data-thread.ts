@@ -12,6 +12,7 @@ import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { LogDestination } from "../../policy/telemetry.ts";
+import type { QuotaFromThread } from "../../quota/messages.ts";
 import type { ScaledThread } from "./autoscaler.ts";
 import type { HandoverFromThread } from "./handover-messages.ts";
 import { SnapshotFeed } from "./snapshot-feed.ts";
@@ -68,6 +69,7 @@ export interface DataThreadsDeps {
   onHeartbeatEvent(event: HeartbeatEvent): void;
   /** See agent/control/upgrade/relay-moves.ts. */
   onMoving?(thread: Thread, message: HandoverFromThread): void;
+  onQuota?(thread: Thread, message: QuotaFromThread): void;
   /** All threads serve this version. */
   onServing(epoch: number, version: number): void;
   onSeries?(series: SeriesAnnouncement): void;

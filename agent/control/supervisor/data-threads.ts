@@ -267,6 +267,9 @@ export class DataThreads {
       case "heartbeat_news":
         this.#deps.onHeartbeatEvent(message.news);
         return;
+      case "quota":
+        this.#deps.onQuota?.(thread, message.quota);
+        return;
       case "name_used":
         this.#deps.names.used(message.name);
         return;

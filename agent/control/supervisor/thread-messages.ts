@@ -26,6 +26,7 @@ import type { SnapshotPiece } from "../../policy/lookup/snapshot-chunks.ts";
 import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Collector, LogDestination } from "../../policy/telemetry.ts";
+import type { QuotaFromThread, QuotaToThread } from "../../quota/messages.ts";
 import type { HttpOptions } from "../state/options.ts";
 import type { HandoverFromThread, HandoverToThread } from "./handover-messages.ts";
 import type { RebalanceFromThread, RebalanceToThread } from "./rebalance-messages.ts";
@@ -169,6 +170,7 @@ export type HeartbeatEvent =
 export type ToThread =
   | RebalanceToThread
   | HandoverToThread
+  | { readonly type: "quota"; readonly quota: QuotaToThread }
   | { readonly type: "start"; readonly config: ThreadConfig }
   | { readonly type: "keys"; readonly keys: ThreadKeys }
   /** Each chunk is acknowledged. */
@@ -245,6 +247,7 @@ export type ToThread =
 export type FromThread =
   | RebalanceFromThread
   | HandoverFromThread
+  | { readonly type: "quota"; readonly quota: QuotaFromThread }
   | {
       readonly type: "started";
       readonly resources: ThreadResources;

@@ -90,6 +90,7 @@ export function compileWorkloadsOf(
     host: canonicalHost(input.host),
     sources: { ...sources, KubernetesGateway: servedGateways(sources, problems) },
     hosts,
+    services,
     peerAuthentications: new PeerAuthentications(
       sources.PeerAuthentication,
       rootNamespace,
@@ -195,6 +196,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
     host,
     sources: serving,
     hosts,
+    services,
     peerAuthentications,
     mesh: {
       ...input.mesh,

@@ -58,7 +58,10 @@ function ofResource(document: ResourceDocument, context?: ReachContext): Reach {
   const kind = kindOf(document);
   if (isKindWith(kind, "recompiles", "custom")) return ofCustomKind(kind, document, context);
   if (isKindWith(kind, "recompiles", "targets"))
-    return { is: "core", labels: labelsIn(valuesAt(spec, ["targetRef", "targetRefs"])) };
+    return {
+      is: "core",
+      labels: labelsIn(valuesAt(spec, ["targetRef", "targetRefs", "outbound"])),
+    };
   return { is: isKindWith(kind, "recompiles", "named") ? "core" : "wide", labels: labelsIn(spec) };
 }
 

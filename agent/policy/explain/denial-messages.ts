@@ -22,6 +22,11 @@ export function denialMessage(code: string): DenialMessage {
   const ofPlugin = PLUGIN_MESSAGES.get(kind);
   if (name !== undefined && ofPlugin !== undefined)
     return { ...ofPlugin, reason: `the plug-in ${name} ${ofPlugin.reason}` };
+  if (kind === "quota_unavailable")
+    return {
+      reason: `no config server granted tokens in time for RateLimit ${name}, and its failureMode is DENY`,
+      hint: "run `meshctl quota`, and `meshctl status --agent` on that host; or change the limit's `timeout` or `failureMode`",
+    };
   const found = DENIAL_MESSAGES.get(code);
   if (found !== undefined) return found;
   return code.startsWith("Jwt")

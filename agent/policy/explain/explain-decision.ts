@@ -10,6 +10,7 @@ import { reachedPort } from "../authz/clauses.ts";
 import { userIn } from "../authz/recorded-claims.ts";
 import { portOf } from "../gateway-ports.ts";
 import type { InboundPort, LocalWorkload } from "../local-workload.ts";
+import { rateText } from "../lookup/rate-limits.ts";
 import type { RequestView } from "../request-view.ts";
 import { headerReader } from "../request-view.ts";
 import type { Snapshot } from "../snapshot.ts";
@@ -35,6 +36,8 @@ export function explainDecision(
   const host = now.host.name;
   if (record.cause === "connection" || record.cause === "authentication")
     return { host, record, ...denialMessage(record.by) };
+  if (record.cause === "rate_limit" && record.to.workload === undefined)
+    return { host, record, ...outboundLimited(record, now) };
   const then = workload && explainRecord(record, workload);
   const current = now.workloads.find(
     (one) => `${one.namespace}/${one.name}` === record.to.workload,
@@ -104,9 +107,10 @@ function asRateLimited(
   const each = [
     ...(limit.byIdentity ? ["identity"] : []),
     ...(limit.byAddress === true ? ["client address"] : []),
+    ...(limit.byClaim === undefined ? [] : [`claim ${limit.byClaim.join(".")}`]),
     ...(limit.byHeader === undefined ? [] : [`value of ${limit.byHeader}`]),
   ].join(" and ");
-  const rate = `${limit.requests} requests in ${limit.perMs} ms, ${limit.burst} at once`;
+  const rate = rateText(limit);
   return {
     ...explanation,
     verdict: "denied",
@@ -119,7 +123,21 @@ function asRateLimited(
     notes: [
       ...explanation.notes,
       `wait as \`retry-after\` says, or raise \`requests\` or \`burst\` in RateLimit ${policy} at ${path}`,
+      ...(limit.mesh ? [`\`meshctl quota ${by}\` shows each consumer's use`] : []),
     ],
+  };
+}
+
+function outboundLimited(
+  { by, to }: DecisionRecord,
+  now: CurrentConfig,
+): Pick<DecisionResponse, "reason" | "hint"> {
+  const limit = now.workloads
+    .flatMap((one) => one.rateLimits ?? [])
+    .find(({ name }) => name === by);
+  return {
+    reason: `RateLimit ${by} on outbound requests to ${to.service} was exceeded${limit ? `: it now allows ${rateText(limit)}` : ""}`,
+    hint: "wait as `retry-after` says, or raise the limit's `requests` or `burst`",
   };
 }
 

@@ -13,6 +13,7 @@ import { authorizationFor } from "../authz/authorize.ts";
 import { type Action, barePath, operationMiss } from "../authz/clauses.ts";
 import type { ExtAuthzProvider } from "../ext-authz-provider.ts";
 import type { InboundPort, RateLimit } from "../local-workload.ts";
+import { rateText } from "../lookup/rate-limits.ts";
 import {
   type CalledWorkload,
   type ExplainInput,
@@ -300,25 +301,27 @@ const isDecided = (outcome: ExplainStep["outcome"]): boolean =>
  * consume a token.
  */
 const limitSteps = (limits: readonly RateLimit[], input: ExplainInput): ExplainStep[] =>
-  limits.map((limit): ExplainStep => {
-    const { name, to, requests, perMs, burst } = limit;
-    const counts = to.length === 0 || to.some((one) => operationMiss(one, input) === undefined);
-    const { policy, path } = limitPath(limits, name);
-    return {
-      kind: "RateLimit",
-      name: policy,
-      says: `${requests} requests in ${perMs} ms, ${burst} at once`,
-      outcome: counts ? "counts" : "no_match",
-      rules: [
-        {
-          path,
-          outcome: counts ? "match" : "no_match",
-          clauses: counts ? [] : operationMisses(to, input),
-        },
-      ],
-      rulesOmitted: 0,
-    };
-  });
+  limits
+    .filter(({ outboundHosts }) => outboundHosts === undefined)
+    .map((limit): ExplainStep => {
+      const { name, to } = limit;
+      const counts = to.length === 0 || to.some((one) => operationMiss(one, input) === undefined);
+      const { policy, path } = limitPath(limits, name);
+      return {
+        kind: "RateLimit",
+        name: policy,
+        says: rateText(limit),
+        outcome: counts ? "counts" : "no_match",
+        rules: [
+          {
+            path,
+            outcome: counts ? "match" : "no_match",
+            clauses: counts ? [] : operationMisses(to, input),
+          },
+        ],
+        rulesOmitted: 0,
+      };
+    });
 
 /**
  * Finds a limit's path in its resource. `limits` has all limits of each applicable resource, in

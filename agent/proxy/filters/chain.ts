@@ -31,6 +31,7 @@ export const PLUGIN_PHASES = {
   stats: pluginFilter(),
   router: pluginFilter(),
 };
+export const quota = new LazyFilter(({ rateLimits = [] }) => rateLimits.some(({ mesh }) => mesh));
 
 /** Requests pass the filters in this order, and responses in reverse order (ADR 111). */
 export const HTTP_FILTERS: FilterList = [
@@ -45,6 +46,7 @@ export const HTTP_FILTERS: FilterList = [
   rbac,
   PLUGIN_PHASES.stats,
   rateLimit,
+  quota,
   PLUGIN_PHASES.router,
   concurrencyLimit,
 ];

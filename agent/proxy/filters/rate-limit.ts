@@ -1,4 +1,4 @@
-// Rate limit filter of one local workload, applied to each request and datagram that policy
+// Filter for RateLimits with `scope: HOST`, applied to each request and datagram that policy
 // admitted. Token buckets are shared by all threads: the workload's own are in slots, and
 // per-caller buckets are in the shared table. Keys that do not fit in the table share the limit's
 // own bucket. So a flood of made-up keys costs no memory, and hurts only its sender and the few
@@ -12,28 +12,36 @@ import type { AuthzInput, ReachedPort } from "../../policy/authz/attributes.ts";
 import { matchesOperations } from "../../policy/authz/authorize.ts";
 import { clientAddress } from "../../policy/authz/client-address.ts";
 import type { RateLimit } from "../../policy/local-workload.ts";
-import { type Caller, type RequestView, repeatedValues } from "../../policy/request-view.ts";
+import { bucketKey, coversService, namesPortsOnly } from "../../policy/lookup/rate-limits.ts";
+import type { Caller, RequestView } from "../../policy/request-view.ts";
 import type { KeyedBuckets } from "../../resilience/keyed-buckets.ts";
-import { type Rate, rateOf, returnToken, takeToken } from "../../resilience/token-bucket.ts";
+import {
+  type Rate,
+  rateOf,
+  returnToken,
+  takeToken,
+  tokensLeft,
+} from "../../resilience/token-bucket.ts";
 import type { Inbound } from "../context/arrival.ts";
-import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
+import type { ChainRequest, FilterResponse } from "../context/http-filter.ts";
 import type { MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { NO_RETRY_FIELD } from "../http/request/denial.ts";
-import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
-import type { FilterFactory } from "./factory.ts";
+import type { LocalReply } from "../http/request/traffic-plan.ts";
+import {
+  excessCounter,
+  type LimitCheck,
+  limitFilters,
+  limitsOf,
+  rateLimitedReply,
+  reportRemaining,
+} from "./rate-limit-reply.ts";
 
-/**
- * Only this much of a header value distinguishes callers, because hashing time grows with length.
- */
-const HEADER_CHARS_MAX = 256;
+export const rateLimit = limitFilters(
+  "host",
+  (limits, proxy) => new RateLimitFilter(limits, proxy),
+);
 
-export const rateLimit: FilterFactory = {
-  create: ({ rateLimits }, _port, proxy) => rateLimits && new RateLimitFilter(rateLimits, proxy),
-};
-
-class RateLimitFilter implements HttpFilter {
+class RateLimitFilter implements LimitCheck {
   readonly #limiter: RateLimiter;
   readonly #proxy: ProxyContext;
 
@@ -42,12 +50,22 @@ class RateLimitFilter implements HttpFilter {
     this.#proxy = proxy;
   }
 
-  onRequest(request: FilterRequest): LocalReply | undefined {
-    if (request.hasPassed) return undefined;
-    const { caller, inbound, view } = request;
+  check(request: ChainRequest, destination: ReachedPort): LocalReply | undefined {
+    const { caller, view } = request;
     const limiter = this.#limiter;
-    const reply = limiter.refusalOf(caller, inbound.reached, view, this.#proxy.context.recentMs);
-    return reply && request.deny(reply, { cause: "rate_limit", by: limiter.refusedBy });
+    const nowMs = this.#proxy.context.recentMs;
+    const reply = request.hasPassed
+      ? undefined
+      : limiter.refusalOf(caller, destination, view, nowMs);
+    if (reply !== undefined)
+      return request.deny(reply, { cause: "rate_limit", by: limiter.refusedBy });
+    for (const limit of limiter.reported)
+      if (limit.counts(caller, destination, view))
+        request.watchResponse(
+          limit,
+          limit.remaining({ caller, destination, request: view }, nowMs),
+        );
+    return undefined;
   }
 }
 
@@ -57,12 +75,12 @@ const datagramLimiters = new WeakMap<MeshView, RateLimiter[]>();
 /** Returns the limiter that a workload's UDP flows share, or undefined if it has no rate limits. */
 export function datagramLimiter(
   proxy: ProxyContext,
-  { view, at, workload: { rateLimits } }: Inbound,
+  { view, at, workload }: Inbound,
 ): RateLimiter | undefined {
-  if (rateLimits === undefined) return undefined;
+  if (workload.rateLimits === undefined) return undefined;
   const limiters = datagramLimiters.get(view) ?? [];
   datagramLimiters.set(view, limiters);
-  limiters[at.workload] ??= new RateLimiter(rateLimits, proxy.deps);
+  limiters[at.workload] ??= new RateLimiter(limitsOf(workload, "host", false), proxy.deps);
   return limiters[at.workload];
 }
 
@@ -73,7 +91,7 @@ interface RateLimiterDeps {
 }
 
 class Limit {
-  readonly #config: RateLimit;
+  readonly config: RateLimit;
   readonly #rate: Rate;
   /** The operations that can match a datagram, which has no method, path or host. */
   readonly #ofPorts: readonly OperationMatch[];
@@ -84,18 +102,15 @@ class Limit {
   #bucket = -1;
 
   constructor(config: RateLimit, deps: RateLimiterDeps) {
-    this.#config = config;
+    this.config = config;
     this.#rate = rateOf(config.requests, config.perMs, config.burst);
     this.#ofPorts = config.to.filter(namesPortsOnly);
     this.#deps = deps;
   }
 
-  get name(): string {
-    return this.#config.name;
-  }
-
   counts(caller: Caller, reached: ReachedPort, request: RequestView | undefined): boolean {
-    const { to } = this.#config;
+    const { to } = this.config;
+    if (!coversService(this.config, reached.service)) return false;
     if (request !== undefined || to.length === 0)
       return matchesOperations(to, caller, reached, request);
     return this.#ofPorts.length > 0 && matchesOperations(this.#ofPorts, caller, reached, undefined);
@@ -106,28 +121,23 @@ class Limit {
     const { slots, buckets } = this.#deps;
     this.#bucket = this.#find(attributes, nowMs);
     return this.#bucket < 0
-      ? takeToken(slots, this.#config.slot, this.#rate, nowMs)
+      ? takeToken(slots, this.config.slot, this.#rate, nowMs)
       : buckets.take(this.#bucket, this.#rate, nowMs);
   }
 
   giveBack(): void {
     const { slots, buckets } = this.#deps;
-    if (this.#bucket < 0) returnToken(slots, this.#config.slot, this.#rate);
+    if (this.#bucket < 0) returnToken(slots, this.config.slot, this.#rate);
     else returnToken(buckets.slots, this.#bucket, this.#rate);
   }
 
   #find(attributes: AuthzInput, nowMs: number): number {
-    const { caller, request } = attributes;
-    const { byIdentity, byAddress, byHeader, name, slot } = this.#config;
-    if (!byIdentity && byAddress === undefined && byHeader === undefined) return -1;
-    const identity = byIdentity ? (caller.identity ?? "") : "";
-    const value = byHeader === undefined ? undefined : request && onlyValue(request, byHeader);
-    const header = value === undefined ? "" : `=${value.slice(0, HEADER_CHARS_MAX)}`;
-    // No part contains a newline. The slot identifies the limit, workload and rate.
-    const network = networkOf(clientAddress(attributes));
-    const key = `${slot}\n${identity}\n${header}\n${byAddress === true ? network : ""}`;
-    const by = caller.identity ?? network;
-    const found = this.#deps.buckets.find(key, nowMs, by);
+    const key = bucketKey(this.config, attributes);
+    if (key === "") return -1;
+    const { name, slot } = this.config;
+    const by = attributes.caller.identity ?? networkOf(clientAddress(attributes));
+    // The slot identifies the limit, workload and rate.
+    const found = this.#deps.buckets.find(`${slot}\n${key}`, nowMs, by);
     if (found !== undefined) return found;
     const { metrics } = this.#deps;
     this.#shared ??= metrics.counter("ironmesh_rate_limit_shared_total", { limit: name });
@@ -136,40 +146,25 @@ class Limit {
   }
 
   countRefused(): void {
-    const { metrics } = this.#deps;
-    this.#refused ??= metrics.counter("ironmesh_rate_limited_total", { limit: this.name });
+    this.#refused ??= excessCounter(this.#deps.metrics, this.config);
     this.#refused.add();
   }
 
-  reply(waitMs: number): LocalReply {
-    const { name, requests, perMs } = this.#config;
-    const seconds = String(Math.max(1, Math.ceil(waitMs / 1_000)));
-    const reply = localReply(FAILURES.rate_limited, [
-      ["retry-after", seconds],
-      NO_RETRY_FIELD,
-      // Envoy's format, after draft-ietf-httpapi-ratelimit-headers-03. The window is in whole
-      // seconds.
-      ["x-ratelimit-limit", `${requests}, ${requests};w=${Math.max(1, Math.round(perMs / 1_000))}`],
-      ["x-ratelimit-remaining", "0"],
-      ["x-ratelimit-reset", seconds],
-    ]);
-    return { ...reply, body: `${reply.body} (${name})\n` };
+  remaining(attributes: AuthzInput, nowMs: number): number {
+    const bucket = this.#find(attributes, nowMs);
+    return bucket < 0
+      ? tokensLeft(this.#deps.slots, this.config.slot, this.#rate)
+      : tokensLeft(this.#deps.buckets.slots, bucket, this.#rate);
+  }
+
+  onResponse(response: FilterResponse, remaining: number): void {
+    reportRemaining(response, this.config, remaining);
   }
 }
 
-/**
- * Undefined if the header is absent or repeated. Apps differ in which line they read, so a further
- * line must not select a new bucket (ADR 101).
- */
-function onlyValue(request: RequestView, name: string): string | undefined {
-  const value = request.header(name);
-  return repeatedValues(request, name, value) === undefined ? value : undefined;
-}
-
-const namesPortsOnly = ({ ports: _, notPorts: __, ...rest }: OperationMatch): boolean =>
-  Object.values(rest).every((clause) => clause === undefined);
-
 export class RateLimiter {
+  /** The limits that set headers on every response. */
+  readonly reported: readonly Limit[];
   readonly #limits: readonly Limit[];
   readonly #charged: Limit[] = [];
   /** The limit that rejected last; #waitMs is the time until it may have capacity. */
@@ -178,6 +173,7 @@ export class RateLimiter {
 
   constructor(limits: readonly RateLimit[], deps: RateLimiterDeps) {
     this.#limits = limits.map((limit) => new Limit(limit, deps));
+    this.reported = this.#limits.filter(({ config }) => config.hasResponseHeaders);
   }
 
   /**
@@ -190,7 +186,8 @@ export class RateLimiter {
     request: RequestView,
     nowMs: number,
   ): LocalReply | undefined {
-    return this.#take(caller, reached, request, nowMs)?.reply(this.#waitMs);
+    const limit = this.#take(caller, reached, request, nowMs);
+    return limit && rateLimitedReply(limit.config, this.#waitMs);
   }
 
   /** The same check for a datagram. Limits by operation apply only if they match on ports alone. */
@@ -209,14 +206,16 @@ export class RateLimiter {
     for (const limit of this.#limits) {
       if (!limit.counts(caller, reached, request)) continue;
       const waitMs = limit.take({ caller, destination: reached, request }, nowMs);
-      if (waitMs > 0) {
-        for (const other of charged) other.giveBack();
-        this.refusedBy = limit.name;
-        this.#waitMs = waitMs;
-        limit.countRefused();
-        return limit;
+      if (waitMs === 0) {
+        charged.push(limit);
+        continue;
       }
-      charged.push(limit);
+      limit.countRefused();
+      if (limit.config.isDryRun) continue;
+      for (const other of charged) other.giveBack();
+      this.refusedBy = limit.config.name;
+      this.#waitMs = waitMs;
+      return limit;
     }
     return undefined;
   }

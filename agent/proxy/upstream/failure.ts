@@ -281,6 +281,13 @@ export const FAILURES = {
     side: "policy",
     body: "local_rate_limited",
   },
+  quota_unavailable: {
+    status: 503,
+    flag: "RLSE",
+    details: "quota_unavailable",
+    side: "policy",
+    body: "no config server grants tokens for a mesh-wide rate limit",
+  },
   no_share: {
     status: 429,
     flag: "RL",

@@ -8,6 +8,7 @@ import { EXPLAIN } from "./views/explain.ts";
 import { HOSTS } from "./views/hosts.ts";
 import { POLICIES } from "./views/policies.ts";
 import { PROPOSAL } from "./views/proposal.ts";
+import { QUOTAS } from "./views/quotas.ts";
 import { RECORDINGS } from "./views/recordings.ts";
 import { REFUSED } from "./views/refused.ts";
 import { TRAFFIC } from "./views/traffic-view.ts";
@@ -19,6 +20,7 @@ export const VIEWS: readonly ViewKind[] = [
   REFUSED,
   HOSTS,
   POLICIES,
+  QUOTAS,
   EXPLAIN,
   CERTIFICATES,
   CHANGES,

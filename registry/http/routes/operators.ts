@@ -31,6 +31,7 @@ import type { HostStatusDeps } from "../../push/host-statuses.ts";
 import type { MeshSessions } from "../../push/mesh-sessions.ts";
 import type { MeshState, StoreUnavailable } from "../../store/store.ts";
 import { bounded, refuse, tooSoon } from "../errors.ts";
+import { type QuotaRoutesDeps, quotaRoutes } from "../quota/routes.ts";
 import {
   type OperatorAuthDeps,
   type OperatorEnv,
@@ -61,6 +62,7 @@ export interface OperatorRoutesDeps
     OidcRoutesDeps,
     CredentialRoutesDeps,
     TapRoutesDeps,
+    QuotaRoutesDeps,
     RolloutRoutesDeps,
     UpgradeRoutesDeps,
     HostStatusDeps {
@@ -89,6 +91,7 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", explainRoutes(deps))
     .route("/", upgradeRoutes(deps))
     .route("/", tapRoutes(deps))
+    .route("/", quotaRoutes(deps))
     .route("/", rolloutRoutes(deps));
 }
 

@@ -31,7 +31,8 @@ export class RealHost {
   readonly name: string;
   failedJoins = 0;
   readonly #stateDir: string;
-  readonly #namespace = addMachine().namespace;
+  readonly machine = addMachine();
+  readonly #namespace = this.machine.namespace;
   readonly #programs: Programs;
   readonly #app: ChildProcessByStdio<Writable, Readable, null>;
 
@@ -53,21 +54,24 @@ export class RealHost {
   }
 
   /** Joins, and starts the agent. Resolves when the agent reports that it is ready. */
-  async start(token: string): Promise<void> {
+  async start(token: string, options: readonly string[] = []): Promise<void> {
     // A start needs a second of CPU. With the CPU share of one of 60 agents, that would take a
     // minute.
     const meshctl = [...withNice(-10), ...enter(this.#namespace, AGENT), this.#programs.meshctl];
     const state = ["--state-dir", this.#stateDir];
     const join = [...meshctl, "join", "-", "--no-check", "--name", this.name, ...state];
-    const options = { input: token, timeoutMs: 120_000 };
+    const how = { input: token, timeoutMs: 120_000 };
     // The first-boot unit also retries.
-    while (this.failedJoins < JOIN_RETRIES_MAX && (await run(join, options)).code !== 0)
+    while (this.failedJoins < JOIN_RETRIES_MAX && (await run(join, how)).code !== 0)
       this.failedJoins++;
-    if (this.failedJoins === JOIN_RETRIES_MAX) await runOrThrow(join, options);
+    if (this.failedJoins === JOIN_RETRIES_MAX) await runOrThrow(join, how);
     const log = openSync(`${this.#stateDir}.log`, "a");
     const [file = "", ...words] = [...meshctl, "agent", ...state, "--workers", "1"];
     const more = ["--admin-socket", `${this.#stateDir}/admin.sock`, "--access-log", "errors"];
-    const { pid } = spawn(file, [...words, ...more], { cwd: "/", stdio: ["ignore", log, log] });
+    const { pid } = spawn(file, [...words, ...more, ...options], {
+      cwd: "/",
+      stdio: ["ignore", log, log],
+    });
     const isReady = async () => (await this.#ask(ADMIN_PATHS.ready))?.ok || setTimeout(200, false);
     await eventually(`${this.name} is ready`, isReady, READY_MAX_MS);
     await run(["renice", `${USUAL_NICE}`, "-p", ...readdirSync(`/proc/${pid}/task`)]);
@@ -86,6 +90,19 @@ export class RealHost {
       async () => (await run(curl)).code === 0 || setTimeout(500, false),
       READY_MAX_MS,
     );
+  }
+
+  /** Replaces the agent's process in place. */
+  async upgrade(): Promise<void> {
+    const admin = ["--admin", `${this.#stateDir}/admin.sock`];
+    await runOrThrow([this.#programs.meshctl, "upgrade", ...admin], { timeoutMs: READY_MAX_MS });
+  }
+
+  /** The sum of a metric's series. */
+  async metric(name: string): Promise<number> {
+    const text = (await (await this.#ask(ADMIN_PATHS.metrics))?.text()) ?? "";
+    const lines = text.split("\n").filter((line) => line.startsWith(name));
+    return lines.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
   }
 
   call(): void {

@@ -63,6 +63,10 @@ export class Server {
     return this;
   }
 
+  get log(): string {
+    return this.#read("log");
+  }
+
   signal(signal: NodeJS.Signals): void {
     this.#child?.kill(signal);
   }

@@ -238,7 +238,7 @@ async function declare({ meshctl, directory }: Contender, hasProbe: boolean) {
 }
 
 /** A group token from a server that has discovered all the others. */
-function tokenForAll(server: Server, serverCount: number): Promise<string> {
+export function tokenForAll(server: Server, serverCount: number): Promise<string> {
   return eventually("a token that names all servers", async () => {
     await setTimeout(500);
     const { token } = await server.operate<{ token: string }>("POST", "/v1/tokens", {

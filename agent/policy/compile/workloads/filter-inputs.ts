@@ -6,6 +6,7 @@ import type { HostResolver } from "../../match/hosts.ts";
 import type { SlotDraft } from "../inputs/allocators.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
+import type { ServiceSource } from "../services/services.ts";
 import type { PolicyTarget } from "./policy-targets.ts";
 
 export interface FilterInputs {
@@ -13,6 +14,7 @@ export interface FilterInputs {
   readonly target: PolicyTarget;
   readonly inboundPorts: readonly InboundPort[];
   readonly hosts: HostResolver;
+  readonly services: readonly ServiceSource[];
   /** The workload's ports without a declared protocol, as text. Empty: none. */
   readonly undeclared: string;
   /** All resources, by kind and in order of precedence. */

@@ -1,13 +1,17 @@
 // Compiles a workload's RateLimits: those in its namespace or the root namespace that select it, by
 // name. All of them apply and none overrides another, because each author relies on their limit.
 
-import type { RateLimitSpec } from "../../../api/ironmesh/rate-limit.ts";
-import { parseDuration } from "../../../api/schema/duration.ts";
+import type { LimitSpec, RateLimitSpec } from "../../../api/ironmesh/rate-limit.ts";
+import { durationMs, parsePeriod } from "../../../api/schema/duration.ts";
+import { matchesOperations } from "../../authz/authorize.ts";
 import type { RateLimit } from "../../local-workload.ts";
-import { labelsMatch } from "../../match/labels.ts";
+import { namesPortsOnly } from "../../lookup/rate-limits.ts";
+import { type Labels, labelsMatch } from "../../match/labels.ts";
 import type { Rule } from "../inputs/rule.ts";
+import { sourceFor } from "../services/services.ts";
 import { compileOperation } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
+import { policyScopeOf } from "./policy-targets.ts";
 
 declare module "../../local-workload.ts" {
   interface FilterConfigs {
@@ -18,34 +22,56 @@ declare module "../../local-workload.ts" {
 
 export function compileRateLimits(inputs: FilterInputs): RateLimit[] | undefined {
   const { workload, undeclared, sources, mesh, problems } = inputs;
-  const limits = sources.RateLimit.filter(
-    ({ namespace, spec }) =>
-      (namespace === workload.namespace || namespace === mesh.rootNamespace) &&
-      labelsMatch(spec.selector?.matchLabels ?? {}, workload.labels),
-  ).flatMap((policy) => {
-    if (undeclared !== "")
+  const policies = sources.RateLimit.filter((one) =>
+    selectsWorkload(one, workload, mesh.rootNamespace),
+  );
+  const limits = policies.flatMap((policy) => {
+    if (undeclared !== "" && policy.spec.limits.some(({ outbound }) => outbound === undefined))
       problems.warn(
         policy.title,
         "spec.limits",
         `do not apply to connections that do not begin with HTTP at ${undeclared} of ${workload.namespace}/${workload.name}: declare \`protocol: HTTP\` there`,
       );
-    return policy.spec.limits.map((limit) => compileLimit(policy, limit, inputs));
+    return policy.spec.limits.map((spec, i) => {
+      const limit = compileLimit(policy, spec, inputs);
+      const gaps = spec.outbound === undefined ? inboundGaps : outboundGaps;
+      for (const [field, reason] of gaps(limit, inputs))
+        problems.warn(policy.title, `spec.limits[${i}].${field}`, reason);
+      return limit;
+    });
   });
   return limits.length === 0 ? undefined : limits;
 }
 
+export const selectsWorkload = (
+  { namespace, spec }: Pick<Rule<RateLimitSpec>, "namespace" | "spec">,
+  workload: { readonly namespace: string; readonly labels: Labels },
+  rootNamespace: string,
+): boolean =>
+  (namespace === workload.namespace || namespace === rootNamespace) &&
+  labelsMatch(spec.selector?.matchLabels ?? {}, workload.labels);
+
+/** A limit's full name and its numbers, with the defaults applied. */
+export function compileRate(
+  policy: { readonly namespace: string; readonly name: string },
+  { name, requests, per = "1s", burst = requests }: LimitSpec,
+): Pick<RateLimit, "name" | "requests" | "perMs" | "burst"> {
+  const period = parsePeriod(per);
+  const perMs = period.ok ? period.value : 1_000;
+  return { name: `${policy.namespace}/${policy.name}:${name}`, requests, perMs, burst };
+}
+
 function compileLimit(
   policy: Rule<RateLimitSpec>,
-  limit: RateLimitSpec["limits"][number],
-  { workload, slots, problems, ignoresTrailingSlash }: FilterInputs,
+  limit: LimitSpec,
+  inputs: FilterInputs,
 ): RateLimit {
-  const { requests, burst = requests } = limit;
-  const per = parseDuration(limit.per ?? "1s");
-  const perMs = per.ok ? per.value : 1_000;
-  const name = `${policy.namespace}/${policy.name}:${limit.name}`;
+  const { workload, slots, problems, hosts, ignoresTrailingSlash } = inputs;
+  const { name, requests, perMs, burst } = compileRate(policy, limit);
+  const { by = {}, outbound, scope } = limit;
   // A bucket's level is stored in units of its own rate, so a changed rate needs a fresh bucket.
   const key = `limit|${name}|${workload.namespace}/${workload.name}|${requests}/${perMs}/${burst}`;
-  const slot = slots.take(key);
+  const slot = scope === "MESH" ? 0 : slots.take(key);
   if (slot === undefined)
     problems.error(
       policy.title,
@@ -55,12 +81,83 @@ function compileLimit(
   return {
     name,
     to: (limit.to ?? []).map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
-    byIdentity: limit.by?.identity === true,
-    ...(limit.by?.address === true ? { byAddress: true } : {}),
-    byHeader: limit.by?.header?.toLowerCase(),
+    byIdentity: by.identity === true,
+    ...(by.address && { byAddress: true }),
+    ...(by.claim !== undefined && { byClaim: by.claim.replace(/^\[|\]$/g, "").split("][") }),
+    byHeader: by.header?.toLowerCase(),
     requests,
     perMs,
     burst,
     slot: slot ?? 0,
+    ...(outbound && {
+      outboundHosts: outbound.hosts.map((host) => hosts.resolve(host, policy.namespace)),
+    }),
+    ...(limit.dryRun && { isDryRun: true }),
+    ...(limit.responseHeaders && !limit.dryRun && { hasResponseHeaders: true }),
+    ...(scope === "MESH" && {
+      mesh: {
+        timeoutMs: durationMs(limit.timeout ?? "1s"),
+        failsOpen: limit.failureMode === "ALLOW" || limit.dryRun === true,
+        costHeader: limit.cost?.responseHeader.toLowerCase(),
+      },
+    }),
   };
 }
+
+/** Traffic that a limit's author may expect it to count, but that it cannot count. */
+type Gap = readonly [field: string, reason: string];
+
+function* inboundGaps(limit: RateLimit, inputs: FilterInputs): Iterable<Gap> {
+  const { workload, inboundPorts, sources, target, mesh } = inputs;
+  const title = `${workload.namespace}/${workload.name}`;
+  if (
+    limit.byClaim &&
+    !sources.RequestAuthentication.some((one) => policyScopeOf(one, target, mesh.rootNamespace))
+  )
+    yield [
+      "by.claim",
+      `puts all requests to ${title} into one bucket: add a RequestAuthentication that verifies their tokens`,
+    ];
+  if (limit.mesh === undefined || (limit.to.length > 0 && !limit.to.some(namesPortsOnly))) return;
+  for (const { protocol, appPort } of inboundPorts)
+    if (protocol === "udp" && coversPort(limit, appPort))
+      yield [
+        "scope",
+        `MESH does not count datagrams to UDP port ${appPort} of ${title}: add a limit with \`scope: HOST\``,
+      ];
+}
+
+function* outboundGaps(
+  limit: RateLimit,
+  { workload, hosts, services }: FilterInputs,
+): Iterable<Gap> {
+  if ("agent" in workload.spec.process)
+    yield [
+      "outbound",
+      `does not count the requests that the gateway ${workload.namespace}/${workload.name} forwards: limit them with \`to\` instead`,
+    ];
+  for (const host of limit.outboundHosts ?? []) {
+    const service = services[hosts.find(host, workload.namespace) ?? -1];
+    if (service === undefined) {
+      yield [
+        "outbound.hosts",
+        `names ${host}, which is not a service, so its calls are not limited: declare it in a ServiceEntry`,
+      ];
+      continue;
+    }
+    for (const { port, protocol } of sourceFor(service, workload.namespace).ports)
+      if (protocol !== "http" && coversPort(limit, port))
+        yield [
+          "outbound.hosts",
+          `cannot limit TLS, TCP or UDP calls to ${host}:${port}: call a port declared as HTTP, and let a DestinationRule originate TLS`,
+        ];
+  }
+}
+
+const coversPort = ({ to }: RateLimit, port: number): boolean =>
+  matchesOperations(
+    to.map(({ ports, notPorts }) => ({ ...(ports && { ports }), ...(notPorts && { notPorts }) })),
+    { identity: undefined, address: "" },
+    { port, address: "" },
+    undefined,
+  );

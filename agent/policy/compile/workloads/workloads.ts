@@ -24,6 +24,7 @@ import { type PortProtocol, portProtocol } from "../inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
 import type { EffectiveMtls, PeerAuthentications } from "../services/peer-authentication.ts";
+import type { ServiceSource } from "../services/services.ts";
 import { compileAuthorization } from "./authorization.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
@@ -53,6 +54,7 @@ interface WorkloadsDeps {
   readonly host: { readonly name: string; readonly addresses: readonly string[] };
   readonly sources: Sources;
   readonly hosts: HostResolver;
+  readonly services: readonly ServiceSource[];
   readonly peerAuthentications: PeerAuthentications;
   readonly mesh: {
     readonly rootNamespace: string;

@@ -1,0 +1,36 @@
+// The subsystem for mesh-wide rate limits. It loads their code for the first snapshot that has one.
+// It keeps running in an old process and during the drain, because both still serve requests.
+import type { AgentWarning } from "../../api/session/admin.ts";
+import { stackOf } from "../../base/errors.ts";
+import { Lazy } from "../../base/lazy.ts";
+import type { Log } from "../../base/log.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import type { QuotaFromThread } from "../../quota/messages.ts";
+import type { Subsystem } from "../state/subsystem.ts";
+import type { ThreadHandle } from "../supervisor/thread-messages.ts";
+import type { QuotaClient, QuotaClientDeps } from "./quota-client.ts";
+
+export class LazyQuotas implements Subsystem {
+  readonly #client: Lazy<QuotaClient>;
+  readonly #onError: (error: unknown) => void;
+
+  constructor(deps: QuotaClientDeps & { readonly log: Log }) {
+    this.#client = new Lazy(async () => new (await import("./quota-client.ts")).QuotaClient(deps));
+    this.#onError = (error) =>
+      deps.log.error("internal error in the quota client", { bug: stackOf(error) });
+  }
+
+  apply({ workloads }: Snapshot): void {
+    const limits = workloads.flatMap(({ rateLimits = [] }) => rateLimits);
+    if (limits.some(({ mesh }) => mesh !== undefined)) void this.#client.load();
+    this.#client.afterLoad(() => this.#client.value?.configure(limits), this.#onError);
+  }
+
+  onMessage(thread: ThreadHandle, message: QuotaFromThread): void {
+    this.#client.afterLoad(() => this.#client.value?.onMessage(thread, message), this.#onError);
+  }
+
+  warnings(): readonly (AgentWarning | undefined)[] {
+    return [this.#client.value?.warning];
+  }
+}

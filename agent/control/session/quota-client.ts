@@ -1,0 +1,89 @@
+// Connects a host's prepaid tokens (agent/quota/) to its snapshots, data threads and config servers.
+import type { AgentWarning } from "../../api/session/admin.ts";
+import type { Clock, Random, Timers } from "../../base/clock.ts";
+import { sha256Hex } from "../../pki/sha256.ts";
+import type { RateLimit } from "../../policy/local-workload.ts";
+import { KEY_PARTS } from "../../policy/lookup/rate-limits.ts";
+import { HostTokens } from "../../quota/host-tokens.ts";
+import { KEY_CHARS_MAX, type QuotaFromThread } from "../../quota/messages.ts";
+import type { ThreadHandle } from "../supervisor/thread-messages.ts";
+import type { Transport } from "./server-session.ts";
+
+/** Longer than a change of the leader. */
+const WARN_AFTER_MS = 5_000;
+/** 96 bits, so that a client cannot find a value that shares another client's bucket. */
+const HASH_CHARS = 24;
+
+export interface QuotaAccess {
+  readonly transport: Transport;
+  servers(): readonly string[];
+}
+
+export interface QuotaClientDeps {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly random: Random;
+  /** Undefined while the agent starts. */
+  access(): QuotaAccess | undefined;
+}
+
+export class QuotaClient {
+  readonly #tokens: HostTokens;
+
+  constructor(deps: QuotaClientDeps) {
+    this.#tokens = new HostTokens(
+      {},
+      {
+        ...deps,
+        publicKey,
+        servers: () => deps.access()?.servers() ?? [],
+        // The link connects only after servers() has returned a URL.
+        connect: (url, events) =>
+          (deps.access() as QuotaAccess).transport.connect(url, {
+            ...events,
+            onOpen() {},
+            onPong() {},
+          }),
+      },
+    );
+  }
+
+  configure(limits: readonly RateLimit[]): void {
+    const settings = limits.flatMap(({ name, mesh, requests, perMs }) =>
+      mesh === undefined ? [] : [[name, { ...mesh, tokensPerMs: requests / perMs }] as const],
+    );
+    this.#tokens.configure(new Map(settings));
+  }
+
+  onMessage(thread: Pick<ThreadHandle, "send">, message: QuotaFromThread): void {
+    this.#tokens.onMessage(message, thread, (quota) => thread.send({ type: "quota", quota }));
+  }
+
+  get warning(): AgentWarning | undefined {
+    const { outageMs, failure } = this.#tokens.link;
+    if (outageMs < WARN_AFTER_MS) return undefined;
+    return {
+      code: "quota_unavailable",
+      message: `no config server grants tokens, so mesh-wide rate limits follow their failureMode (${failure})`,
+      hint: "check that this host can reach every config server, and run `meshctl quota`",
+    };
+  }
+}
+
+/**
+ * The name of a bucketKey() for servers and operators, such as `address=192.0.2.1`. A header can be
+ * an API key, so only its hash leaves the host.
+ */
+function publicKey(key: string): string {
+  const parts = key.split("\n").flatMap((line, i) => {
+    const [name, value] = [KEY_PARTS[i], line.slice(1)];
+    if (line === "") return [];
+    return `${name}=${name === "header" ? hashOf(value) : encodeURI(value.toWellFormed())}`;
+  });
+  const text = parts.join(" ") || "(none)";
+  return text.length <= KEY_CHARS_MAX
+    ? text
+    : `${text.slice(0, KEY_CHARS_MAX / 2)} ${hashOf(text)}`;
+}
+
+const hashOf = (text: string): string => `sha256:${sha256Hex(text).slice(0, HASH_CHARS)}`;

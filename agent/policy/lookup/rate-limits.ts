@@ -1,0 +1,69 @@
+// Evaluates compiled RateLimits of both scopes: the bucket that a request uses, and a limit's
+// description.
+import { networkOf } from "../../base/net/ip-text.ts";
+import type { OperationMatch } from "../authorization-rules.ts";
+import type { AuthzInput } from "../authz/attributes.ts";
+import { clientAddress } from "../authz/client-address.ts";
+import { claimAt, type EndUser, isNumberClaim } from "../end-user.ts";
+import type { RateLimit } from "../local-workload.ts";
+import { wildcardMatches } from "../match/hosts.ts";
+import { type RequestView, repeatedValues } from "../request-view.ts";
+
+/** Only this much of a value distinguishes clients, because hashing time grows with length. */
+const VALUE_CHARS_MAX = 256;
+
+/** The lines of a bucket's key, in order. */
+export const KEY_PARTS = ["identity", "address", "claim", "issuer", "header"] as const;
+
+/**
+ * Returns one line for each of KEY_PARTS: `=VALUE`, or empty without a value. Empty for a limit
+ * with one bucket. The key can hold a secret, so it must not be logged or leave the host.
+ */
+export function bucketKey(limit: RateLimit, input: AuthzInput): string {
+  const { byIdentity, byAddress, byClaim, byHeader } = limit;
+  if (!byIdentity && (byAddress ?? byClaim ?? byHeader) === undefined) return "";
+  const { caller, request } = input;
+  const identity = byIdentity && caller.identity !== undefined ? `=${caller.identity}` : "";
+  const address = byAddress && networkOf(clientAddress(input));
+  const claim = byClaim && claimText(request?.user, byClaim);
+  const issuer = claim === undefined ? undefined : claimText(request?.user, ISSUER);
+  const header = byHeader === undefined ? undefined : request && onlyValue(request, byHeader);
+  return `${identity}\n${line(address)}\n${line(claim)}\n${line(issuer)}\n${line(header)}`;
+}
+
+const ISSUER = ["iss"];
+
+const line = (value: string | undefined): string =>
+  value === undefined ? "" : `=${value.slice(0, VALUE_CHARS_MAX)}`;
+
+/** A claim of the verified token. Undefined unless it is a number, or a string of one line. */
+export function claimText(user: EndUser | undefined, path: readonly string[]): string | undefined {
+  const value = user && claimAt(user.claims, path);
+  if (typeof value === "string") return value.includes("\n") ? undefined : value;
+  return isNumberClaim(value) ? JSON.stringify(value) : undefined;
+}
+
+/**
+ * Undefined if the header is absent or repeated. Apps differ in which line they read, so a further
+ * line must not select a new bucket (ADR 101).
+ */
+export function onlyValue(request: RequestView, name: string): string | undefined {
+  const value = request.header(name);
+  return repeatedValues(request, name, value) === undefined ? value : undefined;
+}
+
+/** True for an inbound limit, and for an outbound limit that names this service. */
+export function coversService({ outboundHosts }: RateLimit, host: string | undefined): boolean {
+  if (outboundHosts === undefined) return true;
+  return (
+    host !== undefined && outboundHosts.some((one) => one === host || wildcardMatches(one, host))
+  );
+}
+
+/** True if the operation can match a datagram, which has no method, path or host. */
+export const namesPortsOnly = ({ ports: _, notPorts: __, ...rest }: OperationMatch): boolean =>
+  Object.values(rest).every((clause) => clause === undefined);
+
+/** For example "10 requests in 1000 ms, 10 at once on all hosts together". */
+export const rateText = ({ requests, perMs, burst, mesh, isDryRun }: RateLimit): string =>
+  `${requests} ${mesh?.costHeader === undefined ? "requests" : "tokens"} in ${perMs} ms, ${burst} at once${mesh ? " on all hosts together" : ""}${isDryRun ? " (dry run)" : ""}`;

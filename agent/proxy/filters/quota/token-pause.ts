@@ -1,0 +1,59 @@
+// A request's wait for one token. The chain runs again after a pause, so the pause also carries the
+// verdicts of the limits before it.
+import type { BucketName, Verdict } from "../../../quota/messages.ts";
+import type { ThreadTokens } from "../../../quota/thread-tokens.ts";
+import type { Pause } from "../../http/paused-request.ts";
+
+/** The main thread enforces the timeout. This margin applies only if that thread is stalled. */
+const MARGIN_MS = 100;
+
+export interface Decided {
+  readonly bucket: BucketName;
+  verdict: Verdict;
+}
+
+interface TokenPauseConfig {
+  readonly bucket: BucketName;
+  readonly decided: readonly Decided[];
+  readonly timeoutMs: number;
+  readonly before: Pause | undefined;
+}
+
+export class TokenPause implements Pause {
+  readonly is = "paused";
+  readonly withinMs: number;
+  readonly before: Pause | undefined;
+  readonly decided: readonly Decided[];
+  readonly #own: Decided;
+  readonly #tokens: ThreadTokens;
+  #isCancelled = false;
+
+  constructor({ bucket, decided, timeoutMs, before }: TokenPauseConfig, tokens: ThreadTokens) {
+    this.withinMs = timeoutMs + MARGIN_MS;
+    this.before = before;
+    this.#own = { bucket, verdict: "unavailable" };
+    this.decided = [...decided, this.#own];
+    this.#tokens = tokens;
+  }
+
+  start(resume: () => void): void {
+    this.#tokens.acquire(this.#own.bucket, (verdict) => {
+      if (this.#isCancelled) return false;
+      this.#own.verdict = verdict;
+      resume();
+      return true;
+    });
+  }
+
+  cancel(): void {
+    this.#isCancelled = true;
+  }
+}
+
+/** The verdict that a resumed request already has for this limit. */
+export function decidedBefore(last: Pause, limit: string): Verdict | undefined {
+  for (let pause: Pause | undefined = last; pause !== undefined; pause = pause.before)
+    if (pause instanceof TokenPause)
+      return pause.decided.find(({ bucket }) => bucket.limit === limit)?.verdict;
+  return undefined;
+}

@@ -1,0 +1,214 @@
+// One key's token bucket on the leader, and its max-min fair division among hosts.
+//
+// While the bucket is contended, its refill is credited to the hosts in equal parts, up to each
+// host's demand. A host can take its own credit, and the tokens that no other host has credit for.
+// Asking for more, or more often, therefore gains a host nothing.
+import type { Grant, TokenRequest } from "../../agent/quota/messages.ts";
+import type { Limit } from "./limit.ts";
+
+/** A host that sends no request for this long no longer counts. */
+const SHARE_IDLE_MS = 10_000;
+/** A bucket is contended for this long after a shortage, and remembers its hosts as long. */
+const CONTENDED_MS = 60_000;
+/** A busy host asks more often than this. */
+const BUSY_MS = 600;
+const CREDIT_EVERY_MS = 5;
+const RETRY_MS_MIN = 25;
+const RETRY_MS_MAX = 200;
+/** An idle host keeps credit for its equal share of this time, within 1 and IDLE_CREDIT_MAX. */
+const IDLE_CREDIT_MS = 100;
+const IDLE_CREDIT_MAX = 8;
+/**
+ * Under overload, tokens that a host has left unused go to the others at this pace, so that they
+ * cause no spike. The overload ends after OVERLOAD_MS without a shortage.
+ */
+const OVERLOAD_PACE = 1.025;
+const OVERLOAD_MS = 300;
+const PACE_BURST_MS = 10;
+const PACE_BURST_MIN = 8;
+const RATE_WINDOW_MS = 5_000;
+/** Absorbs the rounding of floating-point sums. */
+export const EPSILON = 1e-6;
+
+interface Share {
+  credit: number;
+  /** The size of the host's last request. */
+  demand: number;
+  /** An upper bound of the tokens that the host can return. */
+  held: number;
+  seenAtMs: number;
+  /** A host that has not asked again by then earns no credit for its demand. */
+  dueAtMs: number;
+}
+
+export class Bucket {
+  readonly limit: Limit;
+  readonly key: string;
+  /** The value of Limit.refilled() at which the bucket is full again. */
+  fullAt: number;
+  /** The `fullAt` that the store has. */
+  storedFullAt = 0;
+  /** Requests over the limit that hosts have reported. */
+  denied = 0;
+  readonly #shares = new Map<string, Share>();
+  #credits = 0;
+  #busyHosts = 0;
+  #creditedAtMs = 0;
+  #pacedUntilMs = 0;
+  #shortAtMs = Number.NEGATIVE_INFINITY;
+  /** Exponentially weighted sum of the granted tokens. */
+  #recent = 0;
+  #recentAtMs = 0;
+
+  constructor(limit: Limit, key: string) {
+    this.limit = limit;
+    this.key = key;
+    this.fullAt = limit.unknownFullAt;
+  }
+
+  get hosts(): number {
+    return this.#shares.size;
+  }
+
+  /** Whole tokens in the bucket. */
+  remaining(nowMs: number): number {
+    return Math.floor(this.#level(nowMs) + EPSILON);
+  }
+
+  tokensPerSecond(nowMs: number): number {
+    return (Math.max(0, this.#recentAt(nowMs)) * 1_000) / RATE_WINDOW_MS;
+  }
+
+  grant(host: string, request: TokenRequest, nowMs: number): Grant {
+    const { needed, prefetch } = request;
+    const { burst, tokensPerMs } = this.limit.rate;
+    this.#credit(nowMs);
+    const share = this.#shares.get(host) ?? {
+      credit: 0,
+      demand: 0,
+      held: 0,
+      seenAtMs: 0,
+      dueAtMs: 0,
+    };
+    this.#shares.set(host, share);
+    this.#move(share, -Math.min(request.returned, share.held), nowMs);
+    this.denied += request.denied;
+    share.demand = needed + prefetch;
+    share.seenAtMs = nowMs;
+    share.dueAtMs = nowMs + BUSY_MS;
+
+    const level = this.remaining(nowMs);
+    const own = wholeCredit(share);
+    const reserved = Math.min(this.#credits - own, Math.ceil(burst / 2));
+    const available = Math.max(
+      Math.min(own, level),
+      Math.min(level - reserved, this.#pacedTokens(level, nowMs)),
+    );
+    // Tokens that lie unused on one host are missing on the others, and a crash loses them.
+    const advanceMax = Math.min(available / 4, Math.max(burst / 100, 1_000 * tokensPerMs));
+    const advance = Math.max(own, Math.floor(advanceMax), Math.floor(tokensPerMs * RETRY_MS_MIN));
+    const tokens = Math.min(available, needed + Math.min(prefetch, advance));
+    this.#move(share, tokens, nowMs);
+    this.#pacedUntilMs += tokens / tokensPerMs;
+    share.credit = Math.max(0, share.credit - tokens);
+    this.#credits += wholeCredit(share) - own;
+
+    const remaining = level - tokens;
+    if (tokens < available || tokens === share.demand) return { tokens, remaining, retryMs: 0 };
+    if (nowMs - this.#shortAtMs > OVERLOAD_MS) this.#pacedUntilMs = nowMs;
+    this.#shortAtMs = nowMs;
+    const nextTokenMs = (remaining + 1 - this.#level(nowMs)) / tokensPerMs;
+    // Many hosts poll less often, but all poll before the bucket overflows.
+    const pollMs = Math.min(
+      RETRY_MS_MAX,
+      RETRY_MS_MIN + this.#busyHosts / 2,
+      burst / tokensPerMs / 4,
+    );
+    share.dueAtMs = nowMs + 2 * pollMs;
+    return { tokens, remaining, retryMs: Math.ceil(Math.max(nextTokenMs, pollMs)) };
+  }
+
+  /** Takes back tokens that were never sent. */
+  revoke(host: string, tokens: number, nowMs: number): void {
+    const share = this.#shares.get(host);
+    if (share !== undefined) this.#move(share, -Math.min(tokens, share.held), nowMs);
+  }
+
+  /** Forgets idle hosts. Returns true if the bucket then equals a new one. */
+  sweep(nowMs: number): boolean {
+    const idleMs = nowMs - this.#shortAtMs < CONTENDED_MS ? CONTENDED_MS : SHARE_IDLE_MS;
+    for (const [host, share] of this.#shares) {
+      if (nowMs - share.seenAtMs < idleMs) continue;
+      this.#shares.delete(host);
+      this.#credits -= wholeCredit(share);
+    }
+    return this.hosts === 0 && this.fullAt <= this.limit.refilled(nowMs);
+  }
+
+  #pacedTokens(level: number, nowMs: number): number {
+    const { tokensPerMs, burst } = this.limit.rate;
+    const burstMs = Math.max(PACE_BURST_MS, PACE_BURST_MIN / tokensPerMs);
+    this.#pacedUntilMs = Math.min(
+      nowMs + OVERLOAD_MS,
+      Math.max(this.#pacedUntilMs, nowMs - burstMs),
+    );
+    if (nowMs - this.#shortAtMs > OVERLOAD_MS || burstMs > OVERLOAD_MS) return level;
+    // Tokens are held back only while the bucket has room for the refill.
+    const heldMax = 0.75 * Math.min(burst, 1_000 * tokensPerMs);
+    return Math.floor(Math.max(level - heldMax, (nowMs - this.#pacedUntilMs) * tokensPerMs));
+  }
+
+  #level(nowMs: number): number {
+    const used = Math.max(0, this.fullAt - this.limit.refilled(nowMs));
+    return Math.max(0, this.limit.rate.burst - used);
+  }
+
+  #recentAt(nowMs: number): number {
+    return this.#recent * Math.exp((this.#recentAtMs - nowMs) / RATE_WINDOW_MS);
+  }
+
+  /** Moves tokens from the bucket to a host, or back if negative. */
+  #move(share: Share, tokens: number, nowMs: number): void {
+    const refilled = this.limit.refilled(nowMs);
+    // After `burst` was lowered, the bucket is empty rather than overdrawn.
+    this.fullAt =
+      Math.min(Math.max(this.fullAt, refilled), refilled + this.limit.rate.burst) + tokens;
+    share.held += tokens;
+    this.#recent = this.#recentAt(nowMs) + tokens;
+    this.#recentAtMs = nowMs;
+  }
+
+  /** Divides the refill since the last call by water-filling. */
+  #credit(nowMs: number): void {
+    const passedMs = nowMs - this.#creditedAtMs;
+    if (passedMs < Math.max(CREDIT_EVERY_MS, this.hosts / 20)) return;
+    this.#creditedAtMs = nowMs;
+    const isContended = nowMs - this.#shortAtMs < CONTENDED_MS;
+    if (!isContended && this.#credits === 0) return;
+    const equalShare = (IDLE_CREDIT_MS * this.limit.rate.tokensPerMs) / this.hosts;
+    const idleCredit = Math.min(IDLE_CREDIT_MAX, equalShare);
+    this.#busyHosts = 0;
+    const open = [...this.#shares.values()].map((share) => {
+      const demand = nowMs < share.dueAtMs ? share.demand : 0;
+      const creditMax = isContended ? Math.max(demand + 1, idleCredit) : 0;
+      if (demand > 0) this.#busyHosts++;
+      if (!isContended || nowMs - share.seenAtMs > BUSY_MS)
+        share.credit = Math.min(share.credit, creditMax);
+      return { share, room: Math.max(0, creditMax - share.credit) };
+    });
+    // Returned tokens are divided too. Otherwise the host that polls fastest would get them.
+    const unassigned = open.reduce((left, { share }) => left - share.credit, this.#level(nowMs));
+    const refilled = passedMs * this.limit.rate.tokensPerMs;
+    let refill = Math.max(refilled, Math.min(unassigned, refilled * OVERLOAD_PACE));
+    this.#credits = 0;
+    open.sort((a, b) => a.room - b.room);
+    for (const [i, { share, room }] of open.entries()) {
+      const part = Math.min(room, refill / (open.length - i));
+      share.credit += part;
+      refill -= part;
+      this.#credits += wholeCredit(share);
+    }
+  }
+}
+
+const wholeCredit = ({ credit }: Share): number => Math.floor(credit + EPSILON);
