@@ -9,6 +9,7 @@ import { SeededRandom } from "./base/clock.ts";
 import { Lazy } from "./base/lazy.ts";
 import { err } from "./base/result.ts";
 import { SnapshotActivator } from "./control/activate.ts";
+import { AgentAudit } from "./control/admin/agent-audit.ts";
 import { AgentLogs } from "./control/admin/agent-logs.ts";
 import { ExplainHandler } from "./control/admin/explain.ts";
 import { AdminListeners, isAdminListener } from "./control/admin/listeners.ts";
@@ -94,6 +95,11 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   const { log } = logs;
   const files = new StateFiles(stateDir, { timers, log }, predecessor?.unstored);
   const common = { clock, timers, random, log, files };
+  const audit = new AgentAudit(options, {
+    ...common,
+    writeStdout: (lines) => logs.writeAccess(lines, 0),
+    onLost: (sink, count) => logs.countDropped(`audit/${sink}`, count),
+  });
   const threadCount = new ThreadCount(files);
   let filePages: FilePages | undefined;
   const memoryTrimmer = new MemoryTrimmer({
@@ -145,6 +151,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
       closeLeftBehind(left);
     },
     writeAccess: (...batch) => logs.writeAccess(...batch),
+    writeAudit: (owner, lines) => audit.write(owner, lines),
     onTapReply: (requestId, calls) => taps.value?.onReply(requestId, calls),
     onScaledDown: () => memoryTrimmer.soon(), // frees the thread's leftovers on this heap
     onHostLost: (lost) => pool.markUnreachable(lost),
@@ -250,7 +257,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     builds: upgrade.builds,
     explainHandler,
   });
-  const components = { ...core, pool, notifier, names, issuerKeys, logs, adminListeners };
+  const components = { ...core, pool, notifier, names, issuerKeys, logs, audit, adminListeners };
   subsystems.add(...subsystemsOf(components));
 
   async function start(): Promise<void> {
@@ -291,7 +298,10 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
           const { ownReport } = await import("./control/admin/own-report.ts");
           return ownReport(source.status(), source.certificates());
         },
-        onKeys: (keys) => activator.useKeys(keys),
+        onKeys: (keys) => {
+          audit.credentials = keys.identities[0];
+          return activator.useKeys(keys);
+        },
         onSnapshot: (snapshot) => activator.activate(snapshot),
         onSnapshotLost: (closed) => host.redirect.closePorts(closed),
       },
@@ -306,7 +316,10 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   await Promise.race([start(), fatalError.promise]);
   systemd.ready();
   return {
-    replaced: upgrade.untilReplaced().then(() => logs.flush()),
+    replaced: upgrade
+      .untilReplaced()
+      .then(() => audit.close())
+      .then(() => logs.flush()),
     stopRequested: own.stopped,
     fatalError: fatalError.promise,
     stop: () => shutDown(options, components),

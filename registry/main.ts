@@ -105,6 +105,7 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
   return {
     stateDir: options.stateDir,
     pluginDir: options.pluginDir,
+    logDir: process.env["LOGS_DIRECTORY"]?.split(":")[0], // systemd.exec(5)
     listen,
     advertise,
     trustDomain,

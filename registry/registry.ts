@@ -19,6 +19,9 @@ import { removeDrafts } from "../agent/io/atomic-file.ts";
 import { StateFiles } from "../agent/io/state-files.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
+import { CertificateLog } from "./audit/certificate-log.ts";
+import { ExportSwitch } from "./audit/export-switch.ts";
+import { SignedLogs } from "./audit/signed-logs.ts";
 import { Logins } from "./auth/logins.ts";
 import { SessionStore } from "./auth/session-store.ts";
 import { CaFiles } from "./ca/ca-files.ts";
@@ -92,6 +95,8 @@ const CHECK_MS = 5_000;
 
 export interface RegistryConfig {
   readonly stateDir: string;
+  /** The directory of file sinks for audit records. Default: `log` in the state directory. */
+  readonly logDir?: string | undefined;
   readonly listen: { readonly address: string; readonly port: number };
   /**
    * Names or addresses at which hosts reach this server, each with an optional port (default: the
@@ -240,9 +245,21 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         return (isListed ? await catalogLink?.seenByOthers() : undefined) ?? new Set();
       },
     });
+    const auditLogs = new SignedLogs(config, {
+      store,
+      vault,
+      clock,
+      changeAccess: (compute) => mesh.changeAccess(compute),
+    });
+    const auditExport = new ExportSwitch(
+      { logDir: config.logDir ?? join(config.stateDir, "log") },
+      { ...deps, logs: auditLogs, files: stateFiles, credentials: () => signer.credentials },
+    );
+    const certificateLog = new CertificateLog({ ...deps, store, files: stateFiles });
+    await certificateLog.open();
     const library = new ModuleLibrary({ bytesMax: STORED_BYTES_MAX }, { ...deps, store });
     const admitPlugins = pluginAdmission(config, library);
-    const mesh = new Mesh(
+    const mesh: Mesh = new Mesh(
       { settings },
       { ...deps, store, catalog, hub, meshSessions, vault, admitPlugins },
     );
@@ -343,6 +360,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       secrets,
       library,
       orders,
+      auditLogs,
+      auditFailures: () => auditExport.failures,
+      certificateLog,
       userSessions,
       logins,
       vault,
@@ -457,6 +477,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route("/", shareRoutes({ trustDomain: config.trustDomain, ownId }, topics));
     const sessions = new Sessions(config, { hub, quotas, store, clock, timers, log, limits });
     const credentials = await issuer.issueServer(names.certify());
+    await certificateLog.record("server", [credentials]);
     await signer.adopt(credentials);
     const listener = new Listener(
       { credentials: tlsOf(credentials, issuer) },
@@ -475,6 +496,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       caPem: issuer.trustBundle.join(""),
     });
     const renewal = startCertificateRenewal(issuer, names, credentials, deps, async (renewed) => {
+      await certificateLog.record("server", [renewed]);
       await signer.adopt(renewed);
       listener.rotate(tlsOf(renewed, issuer));
     });
@@ -492,6 +514,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     });
     if (config.consul !== undefined) duplicates.start();
     absent.start();
+    mesh.onPublished = async () => auditExport.update(await store.state());
+    await mesh.onPublished();
     return {
       get url() {
         return names.urls(port)[0] ?? "";
@@ -525,6 +549,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         writeSeries(seriesFile, series.saved(), log);
         hub.close();
         await listener.close();
+        await certificateLog.close();
+        await auditExport.stop();
         await store.close();
         await stateFiles.pause();
       },

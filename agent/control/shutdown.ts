@@ -42,7 +42,7 @@ export async function shutDown(options: AgentOptions, deps: ShutdownDeps): Promi
   deps.adminListeners.close();
   await generations.own.close();
   await threads.stop();
-  await Promise.all([deps.pool.stop(), deps.logs.flush()]);
+  await Promise.all([deps.pool.stop(), deps.audit.close(), deps.logs.flush()]);
   await deps.files.pause();
 }
 

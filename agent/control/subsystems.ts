@@ -5,6 +5,7 @@ import type { AgentWarning } from "../api/session/admin.ts";
 import type { StateFiles } from "../io/state-files.ts";
 import type { Notifier } from "../os/process/sd-notify.ts";
 import type { MemoryTrimmer } from "../os/sys/memory.ts";
+import type { AgentAudit } from "./admin/agent-audit.ts";
 import type { AgentLogs } from "./admin/agent-logs.ts";
 import type { AdminListeners } from "./admin/listeners.ts";
 import type { MetricsExport } from "./admin/metrics-export.ts";
@@ -37,6 +38,7 @@ export interface Components {
   readonly issuerKeys: JwksRefresher;
   readonly metrics: MetricsExport;
   readonly logs: AgentLogs;
+  readonly audit: AgentAudit;
   readonly adminListeners: AdminListeners;
   readonly memoryTrimmer: MemoryTrimmer;
 }
@@ -139,6 +141,7 @@ export function subsystemsOf(components: Components): Subsystem[] {
       warnings: () => probes.warnings,
     },
     { warnings: () => logs.warnings },
+    components.audit,
     { handOver: () => adminListeners.handOver() },
     { shrink: () => memoryTrimmer.soon(), stop: () => memoryTrimmer.stop() },
   ];

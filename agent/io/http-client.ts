@@ -39,7 +39,7 @@ export interface HttpRequest {
   /** Default: GET. */
   readonly method?: string | undefined;
   readonly headers?: Readonly<Record<string, string>> | undefined;
-  readonly body?: string | undefined;
+  readonly body?: string | Uint8Array | undefined;
   /** Ends the request, also while its response is read. */
   readonly signal?: AbortSignal | undefined;
   /** Uses the runtime's connection pool. By default each request has its own connection. */

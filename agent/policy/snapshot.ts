@@ -6,6 +6,7 @@
 // stay the same for a cluster or endpoint across snapshots (SlotAllocator).
 
 import type { FailClosedResource } from "../api/session/session.ts";
+import type { AuditSettings } from "../api/telemetry/audit-sinks.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
 import type { LocalWorkload, OutboundPolicy, Protocol, SidecarScope } from "./local-workload.ts";
@@ -54,6 +55,8 @@ export interface Snapshot {
     | "decode_and_merge_slashes"
     | "strict"
     | undefined;
+  /** The sinks of audit records. Absent: standard output. */
+  readonly audit?: AuditSettings | undefined;
   /** Takes effect at the next start. Absent: one per core. */
   readonly dataThreads?: number | undefined;
   /** Resources that this build supports only in part and runs in fail-closed form. Absent: none. */

@@ -45,7 +45,14 @@ export class ThreadLogs {
     this.log = forwardingLog(deps.loop, deps.send);
     this.access = new AccessLog(
       { ...ACCESS_LOG_DEFAULTS, mode },
-      { write: (lines, dropped) => deps.send({ type: "access", lines, dropped }) },
+      {
+        write: (lines, dropped, owner) =>
+          deps.send(
+            owner === undefined
+              ? { type: "access", lines, dropped }
+              : { type: "audit", owner, lines },
+          ),
+      },
     );
     this.recorder = new FlightRecorder(deps.loop);
     this.access.recorder = this.recorder;

@@ -6,7 +6,12 @@ import type {
   RolloutStatus,
   RolloutsResponse,
 } from "../../agent/api/ironmesh/rollout-status.ts";
-import type { AuditFilter, AuditPage } from "../../agent/api/operator/audit.ts";
+import type {
+  AuditFilter,
+  AuditLogName,
+  AuditPage,
+  AuditRecord,
+} from "../../agent/api/operator/audit.ts";
 import type {
   Binding,
   EndSessionsResponse,
@@ -245,8 +250,12 @@ export class ServerClient {
     return this.#call("GET", `/v1/audit?${query}`);
   }
 
-  auditPage(cursor: string | undefined): Promise<AuditPage> {
-    return this.#call("GET", `/v1/audit/export${cursor === undefined ? "" : `?after=${cursor}`}`);
+  async auditCheckpoints(): Promise<readonly AuditRecord[]> {
+    return (await this.#call<{ records: AuditRecord[] }>("GET", "/v1/audit/checkpoints")).records;
+  }
+
+  auditPage(log: AuditLogName, from: number): Promise<AuditPage> {
+    return this.#call("GET", `/v1/audit/records?log=${log}&from=${from}`);
   }
 
   startLogin(request: StartRequest): Promise<StartResponse> {

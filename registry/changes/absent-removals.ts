@@ -32,7 +32,7 @@ export async function removedForAbsence(
   const absent = new Set<string>();
   if (open.size === 0) return absent;
   try {
-    const { records } = await store.auditAfter(hub.latest?.position.version ?? 0, VERSIONS_MAX);
+    const records = await store.auditAfter(hub.latest?.position.version ?? 0, VERSIONS_MAX);
     for (const { action } of records) {
       const [, name = "", absence] = REMOVAL.exec(action) ?? [];
       // Only the first removal of a name counts. A later one concerns a successor with the same

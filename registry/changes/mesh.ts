@@ -99,6 +99,8 @@ export interface ApplyRequest {
   readonly undoes?: RecordedChange | undefined;
 }
 
+type Author = Pick<ApplyRequest, "user" | "isDryRun" | "isByWriter">;
+
 interface Change extends Partial<DiscoveredChange> {
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
@@ -124,6 +126,8 @@ export interface MeshDeps extends PluginDeps {
 
 export class Mesh {
   readonly settings: MeshSettings;
+  /** Runs after each version is published to agents. */
+  onPublished: (() => Promise<void>) | undefined;
   readonly #deps: MeshDeps;
   readonly #candidates: Candidates;
   readonly #dryCompiler = new DryCompiler();
@@ -234,9 +238,10 @@ export class Mesh {
     key: ResourceKey,
     user: string,
     check?: EditCheck,
+    isByWriter = false,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
-      this.#change({ user, isDryRun: false }, (state) => {
+      this.#change({ user, isDryRun: false, isByWriter }, (state) => {
         const stored = state.resources.find((r) => keyText(keyOf(r.document)) === keyText(key));
         if (stored === undefined) return err({ code: "not_found", problems: [] });
         const edits = editsOf(state, [], [key]);
@@ -257,9 +262,10 @@ export class Mesh {
     user: string,
     compute: RolloutUpdate,
     check?: EditCheck,
+    isByWriter = false,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
-      this.#change({ user, isDryRun: false }, (state) => {
+      this.#change({ user, isDryRun: false, isByWriter }, (state) => {
         const found = state.resources.find(({ document }) => isRollout(document, name))?.document;
         if (found?.status === undefined) return err({ code: "not_found", problems: [] });
         const refused = refusedEdits(
@@ -282,7 +288,7 @@ export class Mesh {
    * commits first.
    */
   change(
-    by: { readonly user: string; readonly isDryRun: boolean },
+    by: Author,
     compute: (state: MeshState) => Change,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
@@ -381,7 +387,7 @@ export class Mesh {
   }
 
   async #change(
-    by: { readonly user: string; readonly isDryRun: boolean },
+    by: Author,
     compute: (state: MeshState) => Result<Computed, Refusal>,
   ): Promise<Result<ApplyResponse, Refusal>> {
     const { clock, timers, hub, store } = this.#deps;
@@ -396,7 +402,7 @@ export class Mesh {
   }
 
   async #commitChange(
-    by: { readonly user: string; readonly isDryRun: boolean },
+    by: Author,
     compute: (state: MeshState) => Result<Computed, Refusal>,
   ): Promise<Result<ApplyResponse, Refusal>> {
     const { clock } = this.#deps;
@@ -423,6 +429,7 @@ export class Mesh {
         expectVersion: state.version,
         putAllocations: candidate.catalog.reservationsChanged,
         user: by.user,
+        isByWriter: by.isByWriter,
         atMs,
       });
       if (!committed.ok) {
@@ -514,6 +521,7 @@ export class Mesh {
     const { publication } = candidate;
     this.#candidates.markStored(candidate);
     this.#deps.hub.publish(publication, await removedForAbsence(publication, this.#deps));
+    await this.onPublished?.();
   }
 }
 

@@ -1,12 +1,13 @@
 // Records the resources before and after each change, for diffs and `meshctl undo` (ADR 92). They
 // are compressed, encrypted and stored with the audit record in the change's transaction.
 import { deflateRawSync, inflateRawSync } from "node:zlib";
+import type { LoggedRecord } from "../../agent/api/operator/audit.ts";
 import { canonicalJson, refOf, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { Edit } from "../model/edits.ts";
 import { secretsOf } from "../model/redact.ts";
-import type { AuditRecord, MeshState, Store } from "../store/store.ts";
+import type { MeshState, Store } from "../store/store.ts";
 
 /**
  * Size limits per version, as JSON and as stored. A larger change is not recorded and cannot be
@@ -34,14 +35,14 @@ export interface RecordedChange {
   readonly id: string;
   readonly version: number;
   /** At least one. */
-  readonly records: readonly AuditRecord[];
+  readonly records: readonly LoggedRecord[];
   /** Empty: the change wrote no resource, or is too large or too old. */
   readonly edits: readonly Edit[];
 }
 
 type Pair = readonly [before: ResourceDocument | null, after: ResourceDocument | null];
 
-type Moment = Pick<AuditRecord, "version" | "atMs">;
+type Moment = { readonly version: number; readonly atMs: number };
 
 /**
  * Includes the time, so that a leftover entry cannot be decrypted for the same version of a
@@ -81,11 +82,12 @@ export async function readChange(
     vault,
   }: { readonly store: Pick<Store, "auditAfter" | "sealedEdits">; readonly vault: Sealing },
 ): Promise<RecordedChange | undefined> {
-  const { records } = await store.auditAfter(version - 1, 1, { hasChanges: true });
+  const records = await store.auditAfter(version - 1, 1, { hasChanges: true });
   const [first] = records;
   if (first?.version !== version) return undefined;
+  const atMs = Date.parse(first.time);
   const sealed = await store.sealedEdits(version);
-  const packed = sealed && vault.open(nameOf(first), sealed);
+  const packed = sealed && vault.open(nameOf({ version, atMs }), sealed);
   // The vault has authenticated the text, so it has the shape that sealEdits() wrote.
   const pairs: Pair[] = packed
     ? JSON.parse(inflateRawSync(Buffer.from(packed, "base64")).toString())
@@ -94,7 +96,7 @@ export async function readChange(
     const subject = after ?? before;
     return subject ? { before: before ?? undefined, after: after ?? undefined, subject } : [];
   });
-  const check = Math.floor(first.atMs).toString(36).slice(-6);
+  const check = atMs.toString(36).slice(-6);
   return { id: `${version}-${check}`, version, records, edits };
 }
 
@@ -133,7 +135,8 @@ export function revealsSecrets(
   user: string,
   nowMs: number,
 ): boolean {
-  if (records.every((one) => one.user === user && nowMs - one.atMs < OWN_SECRETS_MS)) return false;
+  if (records.every((one) => one.user === user && nowMs - Date.parse(one.time) < OWN_SECRETS_MS))
+    return false;
   return edits.some(({ before, after }) => {
     const remaining = new Set(secretsOf([after?.metadata, after?.spec]));
     return secretsOf([before?.metadata, before?.spec]).some((secret) => !remaining.has(secret));

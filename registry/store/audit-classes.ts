@@ -1,15 +1,6 @@
-// Sorts audit records into retention classes. The rule: a record evicts only records of its own
-// class. The stores keep the latest records of all kinds, and a bounded copy of each class. Status
-// records (readiness, addresses, discovery, Rollout steps, ACME) have no class and no copy.
+// Classifies the records of a version by their author and text. The class names their log (see
+// AUDIT_LOGS), unless a namespace writer made the change. Status records have no class.
 
-/**
- *   operators  operators' changes
- *   access     logins, taps and reads of individual requests, which need no right to write
- *   hosts      joins with a single-host token, and returns with an expired certificate
- *   scaling    joins with a group token and removals for absence, which autoscaling repeats
- *
- * The names are part of the stores' table names and keys.
- */
 export const AUDIT_CLASSES = ["operators", "access", "hosts", "scaling"] as const;
 export type AuditClass = (typeof AUDIT_CLASSES)[number];
 

@@ -1,10 +1,10 @@
 // Encodes an audit record as one string: its summary, and on a second line its changed fields as
-// JSON. Both stores save that string.
+// JSON. A change carries these strings to the store.
 import * as z from "zod";
 import type { AuditRecord, FieldChange } from "../../agent/api/operator/audit.ts";
 
 /** The changed fields begin with this text. */
-export const CHANGES_START = '\n[{"path":';
+const CHANGES_START = '\n[{"path":';
 
 const changesShape = z.array(
   z.object({
@@ -17,15 +17,10 @@ const changesShape = z.array(
 export const auditLine = (action: string, changes: readonly FieldChange[] = []): string =>
   changes.length === 0 ? action : `${action}\n${JSON.stringify(changes)}`;
 
-export function readAuditLine(
-  line: string,
-  hasChanges: boolean,
-): Pick<AuditRecord, "action" | "changes"> {
+export function readAuditLine(line: string): Pick<AuditRecord, "action" | "changes"> {
   const end = line.indexOf(CHANGES_START);
   if (end < 0) return { action: line };
-  // A copy, because a substring would keep the whole line in memory.
-  const action = Buffer.from(line.slice(0, end)).toString();
-  if (!hasChanges) return { action };
+  const action = line.slice(0, end);
   try {
     return { action, changes: changesShape.parse(JSON.parse(line.slice(end))) };
   } catch {

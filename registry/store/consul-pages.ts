@@ -1,11 +1,12 @@
-// Layout of the mesh's state in Consul's KV store. One head lists all pages and is the only key
+// Layout of the mesh's state in Consul's KV store. One head lists all pages and is their only key
 // that is ever overwritten. Pages are written once under unique names, and verified against the
 // hash in the head. So one compare-and-set on the head commits any number of values of up to 512
 // KiB. A writer that dies halfway leaves only unreferenced pages.
 //
 //   PREFIX/head                                   {epoch, version, sequence, attempt, pages: bucket -> parts}, sealed
 //   PREFIX/page/SEQUENCE-ATTEMPT-BUCKET-PART      a piece of a bucket's records, JSON
-//   PREFIX/audit/VERSION                          the audit record, sealed; PREFIX/audit-part/... if it is long
+//   PREFIX/audit/LOG/head                         the newest audit records, sealed; see consul-audit.ts
+//   PREFIX/audit/LOG/INDEX                        older records, sealed; PREFIX/audit-part/... if they are long
 //   PREFIX/undo-edits/VERSION                     the resources of a change for `meshctl undo`, encrypted and sealed
 //
 // SEQUENCE counts heads. An unreferenced page whose sequence the head has reached can never be

@@ -8,7 +8,14 @@ import { ok, type Result } from "../../agent/base/result.ts";
 import { Serial } from "../../agent/base/serial.ts";
 import { type ConsulClient, ConsulFailure, type Entry } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
-import { type AdoptedEntry, type AuditEntry, ConsulAudit } from "./consul-audit.ts";
+import {
+  type AuditAppend,
+  type AuditEntry,
+  type AuditSegments,
+  appendOfChange,
+  appendOfRestore,
+} from "./audit/segments.ts";
+import { type AuditOrigin, ConsulAudit } from "./consul-audit.ts";
 import {
   type Bucket,
   changedBuckets,
@@ -22,14 +29,7 @@ import { ConsulParts, forEachConcurrently } from "./consul-parts.ts";
 import { type MeshTables, tablesOf } from "./consul-tables.ts";
 import { isBefore, laterOf, StoreRolledBack } from "./rollback.ts";
 import { Sealer } from "./seal.ts";
-import {
-  type AuditDetail,
-  type AuditRecord,
-  type AuditSearch,
-  type AuditSpan,
-  type Position,
-  StoreUnavailable,
-} from "./store.ts";
+import { type Position, StoreUnavailable } from "./store.ts";
 
 /** The KV prefix of all data of one mesh. */
 export const PREFIX_DEFAULT = "ironmesh";
@@ -42,6 +42,7 @@ const WRITE_ATTEMPTS_MAX = 16;
 const LOAD_ATTEMPTS_MAX = 8;
 /** Attempts to find out whether a write with a lost reply succeeded. */
 const SETTLE_ATTEMPTS = 3;
+const UNREADABLE_AUDIT = "the audit cannot be read";
 
 export interface ConsulStoreConfig {
   readonly prefix: string;
@@ -63,8 +64,7 @@ export interface ConsulStoreConfig {
 export interface InitialState {
   readonly position: Position;
   readonly rows: readonly RowChange[];
-  /** Oldest first. */
-  readonly audit: readonly AdoptedEntry[];
+  readonly audit?: AuditOrigin;
 }
 
 export interface ConsulStoreDeps extends WatchDeps {
@@ -87,7 +87,7 @@ export interface Loaded {
 export interface Write<T> {
   readonly rows: readonly RowChange[];
   /** Present if agents can see the write: the version rises, and the audit log records why. */
-  readonly audit?: Omit<AuditEntry, "version">;
+  readonly audit?: AuditEntry & { readonly sealedEdits?: string | undefined };
   readonly value: (position: Position) => T;
 }
 
@@ -152,17 +152,29 @@ export class ConsulState {
     await this.#serial.run(check).catch(() => undefined); // The next write checks again.
   }
 
-  audit(countMax: number, search: AuditSearch): Promise<readonly AuditRecord[]> {
-    return withStoreErrors(this.#audit.read(countMax, search), "the audit cannot be read");
-  }
+  readonly auditSegments: AuditSegments = {
+    heads: (logs) => withStoreErrors(this.#audit.heads(logs), UNREADABLE_AUDIT),
+    starts: (log) => withStoreErrors(this.#audit.starts(log), UNREADABLE_AUDIT),
+    closed: (log, starts) => withStoreErrors(this.#audit.closed(log, starts), UNREADABLE_AUDIT),
+  };
 
-  auditAfter(version: number, versionsMax: number, detail: AuditDetail): Promise<AuditSpan> {
-    const read = this.#audit.readAfter(version, versionsMax, this.#loaded.head.version, detail);
-    return withStoreErrors(read, "the audit cannot be read");
+  /** Leaves the mesh's head alone, so it conflicts with no change and wakes no other server. */
+  appendAudit(append: AuditAppend): Promise<void> {
+    const write = async (): Promise<void> => {
+      for (let i = 0; i < WRITE_ATTEMPTS_MAX; i++) {
+        if (this.rollback !== undefined) throw this.rollback;
+        const attempt = randomBytes(12).toString("hex");
+        const operations = await this.#audit.operations(append, this.#loaded.head, attempt);
+        if (operations.length === 0) return;
+        if ((await this.#deps.consul.transact(operations)) !== undefined) return;
+      }
+      throw new StoreUnavailable("other servers kept appending to the audit log", "try again");
+    };
+    return withStoreErrors(write(), "the audit records may not be stored");
   }
 
   sealedEdits(version: number): Promise<string | undefined> {
-    return withStoreErrors(this.#audit.sealedEdits(version), "the audit cannot be read");
+    return withStoreErrors(this.#audit.sealedEdits(version), UNREADABLE_AUDIT);
   }
 
   onForeignWrite(listener: () => void): () => void {
@@ -187,7 +199,6 @@ export class ConsulState {
       if (loaded !== undefined) this.#setLoaded(loaded);
       if (loaded !== undefined && isSettled) {
         await this.#parts.sweep(loaded.head);
-        await this.#audit.sweep(loaded.head.version);
         return;
       }
       const isWritten = await this.#writeFirst(config, loaded !== undefined);
@@ -202,12 +213,13 @@ export class ConsulState {
     hasMesh: boolean,
   ): Promise<boolean> {
     const before = this.#loaded.head;
+    const restore = replaceEpoch ? appendOfRestore(before, this.#deps.clock.wallMs()) : undefined;
     if (hasMesh)
-      return this.#commitHead({ ...before, epoch: Math.max(before.epoch + 1, epoch) }, []);
+      return this.#commitHead({ ...before, epoch: Math.max(before.epoch + 1, epoch) }, [], restore);
     if (replaceEpoch === true || first === undefined)
-      return this.#commitHead({ ...before, epoch }, []);
+      return this.#commitHead({ ...before, epoch }, [], restore);
     const { position, rows, audit } = first();
-    await this.#audit.adopt(audit, randomBytes(12).toString("hex"));
+    if (audit !== undefined) await this.#audit.adopt(audit, randomBytes(12).toString("hex"));
     return this.#commitHead(position, rows);
   }
 
@@ -268,7 +280,8 @@ export class ConsulState {
       const { rows, audit, value } = computed.value;
       const before = this.#loaded.head;
       const version = before.version + (audit === undefined ? 0 : 1);
-      if (await this.#commitHead({ ...before, version }, rows, audit))
+      const append = audit && appendOfChange(audit);
+      if (await this.#commitHead({ ...before, version }, rows, append, audit?.sealedEdits))
         return ok(value({ epoch: before.epoch, version }));
       await this.#refresh();
       isFresh = true;
@@ -282,7 +295,8 @@ export class ConsulState {
   async #commitHead(
     position: Position,
     rows: readonly RowChange[],
-    audit?: Write<unknown>["audit"],
+    append?: AuditAppend,
+    sealedEdits?: string,
   ): Promise<boolean> {
     const { head: before, modifyIndex, buckets } = this.#loaded;
     const attempt = randomBytes(12).toString("hex");
@@ -296,10 +310,12 @@ export class ConsulState {
     const { epoch, version } = position;
     const head: Head = { format: 1, epoch, version, sequence, attempt, pages };
     const sealed = this.#sealer.seal(this.#headKey, JSON.stringify(head));
-    const auditing =
-      audit === undefined ? [] : await this.#audit.operations({ ...audit, version }, attempt);
+    const auditing = await Promise.all([
+      append === undefined ? [] : this.#audit.operations(append, position, attempt),
+      sealedEdits === undefined ? [] : this.#audit.undoOperations(sealedEdits, version),
+    ]);
     const index = await this.#committed(
-      [{ verb: "cas", key: this.#headKey, value: sealed, index: modifyIndex }, ...auditing],
+      [{ verb: "cas", key: this.#headKey, value: sealed, index: modifyIndex }, ...auditing.flat()],
       attempt,
     );
     if (index === undefined) {

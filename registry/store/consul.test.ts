@@ -1,18 +1,14 @@
 // Tests the store on a real Consul KV: concurrent servers, tampering, outages and the audit log.
-import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import {
-  AUDITED_CHANGES,
-  expectBoundOfKeptEdits,
-  storeContract,
-} from "../../test/contract/store.contract.ts";
+import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { ConsulClient } from "../consul/client.ts";
+import { readAuditPage } from "./audit/reader.ts";
 import { ConsulStore } from "./consul.ts";
-import { AUDIT_VERSIONS_MAX } from "./consul-audit.ts";
 import { padded } from "./consul-pages.ts";
 import type { ConsulStoreConfig } from "./consul-state.ts";
 import { Sealer } from "./seal.ts";
@@ -258,55 +254,34 @@ test("a Consul that is wiped while the server runs fails writes, and the server 
   await own.stop();
 });
 
-test("churn of hosts and tasks evicts no operator's record, also a long one after a restart", async () => {
-  const prefix = newPrefix();
-  const long = `apply ${"x".repeat(40_000)}`;
-  const audit = [
-    { version: 1, user: "ann", actions: [long], atMs: 1 },
-    { version: 2, user: "host/vm", actions: ["host vm is at 10.0.0.1"], atMs: 1 },
-  ];
-  const position = { epoch: 7, version: AUDIT_VERSIONS_MAX };
-  const store = await open(prefix, { first: () => ({ position, rows: [], audit }) });
-  for (const i of [0, 1]) await store.commit(put(AUDIT_VERSIONS_MAX + i));
+test("a forged audit segment is a gap, and a forged head stops changes", async () => {
+  const [prefix, { consul }] = [newPrefix(), deps()];
+  const store = await open(prefix);
+  for (const [i, chars] of [20_000, 20_000, 90_000, 90_000].entries())
+    await store.commit({ ...put(i), actions: [`apply ${"x".repeat(chars)}`] });
+  const [part = ""] = await consul.keysBelow(`${prefix}/audit-part/`);
+  for (const key of [part, `${prefix}/audit/operators/${padded(1)}`])
+    await consul.putKey(key, "forged");
+  expect((await store.audit(9)).map(({ index }) => index)).toEqual([3, 0]);
+  expect((await readAuditPage(store.auditSegments, "operators", 0)).lines).toHaveLength(1);
+  expect((await readAuditPage(store.auditSegments, "operators", 1)).before.size).toBe(3);
+  await consul.putKey(`${prefix}/audit/operators/head`, "forged");
+  await expect(store.commit(put(4, "a"))).rejects.toThrow("not sealed");
   await store.close();
-  const again = await open(prefix);
-  expect(await again.auditAfter(0, 9)).toMatchObject({ records: [{ action: long }], wholeFrom: 3 });
-  expect(await again.audit(9)).toMatchObject([{ user: "ann" }]);
-  await again.close();
+  consul.close();
 });
 
-test("versions without audit records evict only status records", async () => {
-  const audit = AUDITED_CHANGES.map(({ user, action }, i) => ({
-    version: i + 1,
-    user,
-    actions: [action],
-    atMs: 1,
-  }));
-  const position = { epoch: 7, version: AUDIT_VERSIONS_MAX };
-  const store = await open(newPrefix(), { first: () => ({ position, rows: [], audit }) });
-  for (const i of audit.keys()) await store.commit(put(AUDIT_VERSIONS_MAX + i));
-  expect((await store.auditAfter(0, 9)).records).toMatchObject(AUDITED_CHANGES.slice(0, -1));
+test("retention removes the parts of dropped audit segments, and a new epoch is recorded", async () => {
+  const [prefix, { consul }] = [newPrefix(), deps()];
+  const store = await open(prefix);
+  for (const [i, count] of [500, 10_000, 10_000].entries())
+    await store.commit({ ...put(i), actions: new Array(count).fill("apply") });
+  expect(await consul.keysBelow(`${prefix}/audit-part/${padded(0)}`)).toEqual([]);
   await store.close();
-});
-
-test("a read of the audit fetches many versions per Consul request, and omits forged ones", async () => {
-  const [prefix, own] = [newPrefix(), deps()];
-  const audit = Array.from({ length: 200 }, (_, i) => ({
-    version: i + 1,
-    user: "host/vm",
-    atMs: 1,
-    actions: [`${i} ä${"x".repeat(i % 10 === 0 ? 40_000 : 0)}`],
-  }));
-  const first = () => ({ position: { epoch: 7, version: 200 }, rows: [], audit });
-  const store = await ConsulStore.open({ prefix, epoch: 7, sealKey: SEAL_KEY, first }, own);
-  const [part = ""] = await own.consul.keysBelow(`${prefix}/audit-part/`);
-  for (const key of [part, `${prefix}/audit/${padded(2)}`]) await own.consul.putKey(key, "forged");
-  const reads = [spyOn(own.consul, "getKey"), spyOn(own.consul, "getKeys")];
-  const lines = audit.slice(2).flatMap(({ actions }) => actions);
-  expect((await store.audit(1_000)).map(({ action }) => action)).toEqual(lines.toReversed());
-  expect((await store.auditAfter(0, 1_000)).records.map(({ action }) => action)).toEqual(lines);
-  expect(reads.flatMap(({ mock }): unknown[] => mock.calls).length).toBeLessThan(20);
-  await store.close();
+  const restored = await open(prefix, { replaceEpoch: true });
+  expect(await restored.audit(1)).toMatchObject([{ event: "epoch", epoch: 8, index: 20_500 }]);
+  await restored.close();
+  consul.close();
 });
 
 test("the resources stored for undo are bounded", async () => {
@@ -320,28 +295,5 @@ test("the resources stored for undo are bounded", async () => {
     );
   consul.close();
   const position = { epoch: 7, version: UNDO_CHANGES_MAX };
-  await expectBoundOfKeptEdits(
-    await open(prefix, { first: () => ({ position, rows: [], audit: [] }) }),
-  );
+  await expectBoundOfKeptEdits(await open(prefix, { first: () => ({ position, rows: [] }) }));
 });
-
-if (process.env["IRONMESH_TIER"] === "full")
-  test("the copies of operators' records are bounded", async () => {
-    const [prefix, { consul }] = [newPrefix(), deps()];
-    const keyPrefix = `${prefix}/operators-audit/`;
-    for (let from = 0; from < AUDIT_VERSIONS_MAX + 40; from += 40)
-      await consul.transact(
-        Array.from({ length: 40 }, (_, i) => ({
-          verb: "set",
-          key: keyPrefix + padded(from + i),
-          value: "old",
-        })),
-      );
-    const position = { epoch: 7, version: 2 * AUDIT_VERSIONS_MAX };
-    const store = await open(prefix, { first: () => ({ position, rows: [], audit: [] }) });
-    await store.commit(put(position.version, "a"));
-    const keys = [...(await consul.keysBelow(keyPrefix))].sort();
-    expect([keys.length, keys[0]]).toEqual([AUDIT_VERSIONS_MAX + 1, keyPrefix + padded(40)]);
-    await store.close();
-    consul.close();
-  });

@@ -3,7 +3,10 @@
 // from a stale state fails instead of overwriting. While Consul is unavailable, reads return the
 // last known state and writes are rejected.
 
+import type { LoggedRecord } from "../../agent/api/operator/audit.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./audit/reader.ts";
+import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
 import { ConsulExchange } from "./consul-exchange.ts";
 import type { RowChange } from "./consul-pages.ts";
 import { forgetDeadTokens, rowsOfAccess, rowsOfCommit } from "./consul-rows.ts";
@@ -17,10 +20,6 @@ import { Sealer } from "./seal.ts";
 import type {
   Access,
   AccessChange,
-  AuditDetail,
-  AuditRecord,
-  AuditSearch,
-  AuditSpan,
   Commit,
   ExchangeTopic,
   HostRecord,
@@ -105,10 +104,10 @@ export class ConsulStore implements Store {
   async commit(change: Commit): Promise<Result<Position, "conflict">> {
     return this.#state.write<Position, "conflict">(({ head, tables }) => {
       if (head.version !== change.expectVersion) return err("conflict");
-      const { user, actions, atMs, sealedEdits } = change;
+      const { user, actions, atMs, isByWriter, sealedEdits } = change;
       return ok({
         rows: rowsOfCommit(change, tables, head.version + 1),
-        audit: { user, actions, atMs, sealedEdits },
+        audit: { user, actions, atMs, isByWriter, sealedEdits },
         value: (position) => position,
       });
     });
@@ -184,12 +183,24 @@ export class ConsulStore implements Store {
     });
   }
 
-  audit(countMax: number, search: AuditSearch = {}): Promise<readonly AuditRecord[]> {
-    return this.#state.audit(countMax, search);
+  audit(countMax: number, search: AuditSearch = {}): Promise<readonly LoggedRecord[]> {
+    return searchAudit(this.auditSegments, countMax, search);
   }
 
-  auditAfter(version: number, versionsMax: number, detail: AuditDetail = {}): Promise<AuditSpan> {
-    return this.#state.auditAfter(version, versionsMax, detail);
+  auditAfter(
+    version: number,
+    versionsMax: number,
+    detail: AuditDetail = {},
+  ): Promise<readonly LoggedRecord[]> {
+    return auditAfter(this.auditSegments, version, versionsMax, detail);
+  }
+
+  appendAudit(append: AuditAppend): Promise<void> {
+    return this.#state.appendAudit(append);
+  }
+
+  get auditSegments(): AuditSegments {
+    return this.#state.auditSegments;
   }
 
   sealedEdits(version: number): Promise<string | undefined> {

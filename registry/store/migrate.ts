@@ -3,15 +3,13 @@
 // the version that they have.
 
 import { existsSync } from "node:fs";
-import { auditLine } from "./audit-line.ts";
-import type { AdoptedEntry, AuditEntry } from "./consul-audit.ts";
 import { rowsOfMesh } from "./consul-rows.ts";
 import type { ConsulStoreDeps, InitialState } from "./consul-state.ts";
 import { copyModules } from "./modules/module-store.ts";
 import { type ConsulStoreOptions, openConsulStore } from "./open-consul.ts";
 import { embeddedFile, openSqlite } from "./open-embedded.ts";
 import { copyQuotas } from "./quota/quota-store.ts";
-import type { AuditRecord, Store } from "./store.ts";
+import type { Store } from "./store.ts";
 
 export interface MigrationSummary {
   readonly version: number;
@@ -67,30 +65,7 @@ async function initialStateOf(store: Store): Promise<InitialState> {
   return {
     position: { epoch, version },
     rows: rowsOfMesh(state, await store.access()),
-    audit: await auditOf(store),
-  };
-}
-
-/** Oldest first. Only the summaries of the whole audit log are in memory at once. */
-async function auditOf(store: Store): Promise<AdoptedEntry[]> {
-  const all = (await store.audit(Number.MAX_SAFE_INTEGER)).toReversed();
-  return [...Map.groupBy(all, ({ version }) => version)].map(([version, summaries]) => ({
-    ...entryOf(summaries),
-    async whole() {
-      const { records } = await store.auditAfter(version - 1, 1, { hasChanges: true });
-      return { ...entryOf(records), sealedEdits: await store.sealedEdits(version) };
-    },
-  }));
-}
-
-/** `records` must be non-empty and belong to one version. */
-function entryOf(records: readonly AuditRecord[]): AuditEntry {
-  const { version, user, atMs } = records[0] as AuditRecord;
-  return {
-    version,
-    user,
-    atMs,
-    actions: records.map(({ action, changes }) => auditLine(action, changes)),
+    audit: store,
   };
 }
 

@@ -86,7 +86,7 @@ export async function openConsulStore(
 /** The empty initial state. Throws if this server's mesh is still in the embedded store. */
 function emptyInitialState({ stateDir, url, epoch }: ConsulStoreOptions): InitialState {
   const embedded = embeddedFile(stateDir);
-  if (!existsSync(embedded)) return { position: { epoch, version: 0 }, rows: [], audit: [] };
+  if (!existsSync(embedded)) return { position: { epoch, version: 0 }, rows: [] };
   throw new StoreUnavailable(
     `Consul at ${url} holds no mesh yet, and this server's mesh is in ${embedded}`,
     "`meshctl server migrate` with the same options moves it to Consul; or, to begin an empty mesh there, start once with --new-epoch",

@@ -3,11 +3,22 @@
 // later. node:sqlite is available in both Bun and Deno.
 
 import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlite";
+import type { AuditLogName, LoggedRecord } from "../../agent/api/operator/audit.ts";
 import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
 import { assert } from "../../agent/base/assert.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { AUDIT_CLASSES, auditClassOf } from "./audit-classes.ts";
-import { CHANGES_START, readAuditLine } from "./audit-line.ts";
+import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./audit/reader.ts";
+import {
+  type AuditAppend,
+  type AuditEntry,
+  type AuditSegments,
+  appendOfChange,
+  appendOfRestore,
+  appendTo,
+  droppedBy,
+  EMPTY_HEAD,
+  type Segment,
+} from "./audit/segments.ts";
 import { planJoins } from "./joins.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
 import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
@@ -18,10 +29,6 @@ import type {
   Access,
   AccessChange,
   Allocation,
-  AuditDetail,
-  AuditRecord,
-  AuditSearch,
-  AuditSpan,
   Commit,
   HostRecord,
   JoinVerdict,
@@ -43,19 +50,7 @@ import {
   UNDO_CHANGES_MAX,
 } from "./store.ts";
 
-/**
- * The store retains this many audit lines, rounded up to whole versions, plus as many of each
- * class (audit-classes.ts).
- */
-export const AUDIT_RECORDS_MAX = 10_000;
 const SCHEMA_VERSION = 6;
-
-/** The table `audit` has the latest lines of all kinds. These have a copy of one class each. */
-const CLASS_TABLES = AUDIT_CLASSES.map((one) => `${one}_audit`);
-const auditTable = (name: string): string => `
-create table ${name} (id integer primary key autoincrement, version integer not null,
-  at_ms integer not null, user text not null, action text not null) strict;
-create index ${name}_version on ${name} (version);`;
 
 const SCHEMA = `
 create table position (id integer primary key check (id = 0), epoch integer not null, version integer not null) strict;
@@ -66,7 +61,8 @@ create table token (secret_sha256 text primary key, record text not null, expire
 create table operator (name text primary key, record text not null) strict, without rowid;
 create table allocation (service text primary key, idx integer not null unique, freed_at_ms integer,
   source text) strict, without rowid;
-${["audit", ...CLASS_TABLES].map(auditTable).join("")}
+-- The segment with a log's highest start is its head.
+create table audit (log text not null, start integer not null, segment text not null, primary key (log, start)) strict;
 create table undo_edits (version integer primary key, sealed text not null) strict;
 create table discovered (name text primary key, record text not null) strict, without rowid;
 create table task (name text primary key, record text not null) strict, without rowid;
@@ -76,24 +72,12 @@ ${QUOTA_SCHEMA}
 -- Each join counts its group's members.
 create index host_group on host (json_extract(record, '$.group.name'));
 `;
-/** In the statements below, ?1 is CHANGES_START, and ?2 is 1 if the changed fields are wanted. */
-const SUMMARY = "substr(action, 1, instr(action || ?1, ?1) - 1)";
-const AUDIT_COLUMNS = `id, version, at_ms, user, iif(?2, action, ${SUMMARY}) as line`;
-const evictedFrom = (table: string): string =>
-  `select * from ${table} where version < (select version from audit order by id limit 1)`;
-const WHOLE_AUDIT = `(${CLASS_TABLES.map(evictedFrom).join(" union all ")} union all select * from audit)`;
 
 interface RecordRow {
   readonly record: string;
 }
 interface TokenRow extends RecordRow {
   readonly used_at_ms: number | null;
-}
-interface AuditRow {
-  readonly version: number;
-  readonly at_ms: number;
-  readonly user: string;
-  readonly line: string;
 }
 
 export class SqliteStore implements Store {
@@ -107,8 +91,8 @@ export class SqliteStore implements Store {
   rollback: StoreRolledBack | undefined;
 
   /**
-   * `path` may be ":memory:". `epoch` is used only if the file is new, or if `replaceEpoch` marks
-   * it as restored. Throws if another process has the file open, if it is damaged, or if its
+   * `path` may be ":memory:". `epoch` is the Unix time in seconds. It is used only if the file is
+   * new, or if `replaceEpoch` marks it as restored. Throws if another process has the file open, if it is damaged, or if its
    * schema version is unknown.
    */
   constructor(config: {
@@ -147,7 +131,9 @@ export class SqliteStore implements Store {
         this.#run("insert into position values (0, ?, 0)", [epoch]);
         this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
       } else if (replaceEpoch) {
+        const restored = this.#position();
         this.#run("update position set epoch = max(epoch + 1, ?)", [epoch]);
+        this.#append(appendOfRestore(restored, epoch * 1_000), this.#position());
       }
     });
   }
@@ -234,18 +220,19 @@ export class SqliteStore implements Store {
     for (const task of putTasks) put("task", taskKey(task), task);
   }
 
-  #record(change: Pick<Commit, "user" | "actions" | "atMs">, version: number): void {
-    const { user, atMs } = change;
-    const auditClass = auditClassOf(change);
-    for (const table of auditClass === undefined ? ["audit"] : ["audit", `${auditClass}_audit`]) {
-      const insert = `insert into ${table} (version, at_ms, user, action) values (?, ?, ?, ?)`;
-      for (const action of change.actions) this.#run(insert, [version, atMs, user, action]);
-      // Whole versions only: an export numbers the records within each version.
-      const lastDropped = `(select max(id) from ${table}) - ?1`;
-      const oldest = `select version from ${table} where id = ${lastDropped} + 1`;
-      this.#run(`delete from ${table} where id <= ${lastDropped} and version < (${oldest})`, [
-        AUDIT_RECORDS_MAX,
-      ]);
+  #record(entry: AuditEntry, version: number): void {
+    this.#append(appendOfChange(entry), { epoch: this.#position().epoch, version });
+  }
+
+  #append(append: AuditAppend, position: Position): void {
+    const { log, drafts } = append;
+    if (drafts.length === 0) return;
+    const { head, closed } = appendTo(this.#head(log), append, position);
+    for (const start of closed ? droppedBy(closed, this.#starts(log)) : [])
+      this.#run("delete from audit where log = ? and start = ?", [log, start]);
+    for (const segment of closed ? [closed, head] : [head]) {
+      const row = [log, segment.before.size, JSON.stringify(segment)];
+      this.#run("insert or replace into audit values (?, ?, ?)", row);
     }
   }
 
@@ -353,44 +340,45 @@ export class SqliteStore implements Store {
     return Promise.resolve(result);
   }
 
-  audit(countMax: number, search: AuditSearch = {}): Promise<readonly AuditRecord[]> {
-    const { user = null, text = null } = search;
-    const sql = `select ${AUDIT_COLUMNS} from ${WHOLE_AUDIT}
-      where (?3 is null or user = ?3) and (?4 is null or instr(${SUMMARY}, ?4) > 0) order by version desc, id desc limit ?5`;
-    return Promise.resolve(this.#auditRecords(sql, search, user, text, countMax));
+  audit(countMax: number, search: AuditSearch = {}): Promise<readonly LoggedRecord[]> {
+    return searchAudit(this.auditSegments, countMax, search);
   }
 
-  auditAfter(version: number, versionsMax: number, detail: AuditDetail = {}): Promise<AuditSpan> {
-    const versions = `select distinct version from ${WHOLE_AUDIT} where version > ?3 order by version limit ?4`;
-    const sql = `select ${AUDIT_COLUMNS} from ${WHOLE_AUDIT} where version in (${versions}) order by version, id`;
-    const records = this.#auditRecords(sql, detail, version, versionsMax);
-    const found = [...new Set(records.map((one) => one.version))];
-    const isLast = found.length < versionsMax;
-    // The table `audit` drops only its oldest rows, and numbers rows from 1.
-    const [oldest] = this.#all<{ readonly id: number; readonly version: number }>(
-      "select id, version from audit order by id limit 1",
-    );
-    const wholeFrom = oldest !== undefined && oldest.id > 1 ? oldest.version : undefined;
-    const from = Math.max(version + 1, wholeFrom ?? 0);
-    const to = isLast ? this.#position().version : (found.at(-1) ?? version);
-    const ranges = found.filter((one) => one < from).map((one) => [one, one] as const);
-    if (from <= to) ranges.push([from, to]);
-    return Promise.resolve({ records, ranges, isLast, wholeFrom });
+  auditAfter(
+    version: number,
+    versionsMax: number,
+    detail: AuditDetail = {},
+  ): Promise<readonly LoggedRecord[]> {
+    return auditAfter(this.auditSegments, version, versionsMax, detail);
   }
 
-  #auditRecords(
-    sql: string,
-    { hasChanges = false }: AuditDetail,
-    ...values: SQLInputValue[]
-  ): AuditRecord[] {
-    return this.#all<AuditRow>(sql, CHANGES_START, Number(hasChanges), ...values).map(
-      ({ version, at_ms: atMs, user, line }) => ({
-        version,
-        atMs,
-        user,
-        ...readAuditLine(line, hasChanges),
-      }),
-    );
+  appendAudit(append: AuditAppend): Promise<void> {
+    this.#transaction(() => this.#append(append, this.#position()));
+    return Promise.resolve();
+  }
+
+  readonly auditSegments: AuditSegments = {
+    heads: async (logs) => logs.map((log) => this.#head(log)),
+    starts: async (log) => this.#starts(log),
+    closed: async (log, starts) =>
+      starts.flatMap((start) => this.#segment("and start = ?", log, start) ?? []),
+  };
+
+  #head(log: AuditLogName): Segment {
+    return this.#segment("order by start desc limit 1", log) ?? EMPTY_HEAD;
+  }
+
+  #starts(log: AuditLogName): number[] {
+    const sql = "select start from audit where log = ? order by start";
+    return this.#all<{ start: number }>(sql, log)
+      .slice(0, -1)
+      .map(({ start }) => start);
+  }
+
+  #segment(clause: string, ...values: SQLInputValue[]): Segment | undefined {
+    const sql = `select segment from audit where log = ? ${clause}`;
+    const row = this.#one<{ segment: string }>(sql, ...values);
+    return row && JSON.parse(row.segment);
   }
 
   sealedEdits(version: number): Promise<string | undefined> {

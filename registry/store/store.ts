@@ -4,7 +4,7 @@
 // other's changes: on `conflict`, reread and recompute.
 
 import { groupOf } from "../../agent/api/kinds.ts";
-import type { AuditFilter, AuditRecord } from "../../agent/api/operator/audit.ts";
+import type { LoggedRecord } from "../../agent/api/operator/audit.ts";
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
@@ -12,6 +12,8 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import type { AuditDetail, AuditSearch } from "./audit/reader.ts";
+import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "./audit-classes.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
 import type { QuotaStore } from "./quota/quota-store.ts";
@@ -200,35 +202,8 @@ export interface Allocation {
   readonly source?: string;
 }
 
-export type { AuditRecord };
-
 /** A store retains the resources of this many changes for `meshctl undo`, at up to 64 KB each. */
 export const UNDO_CHANGES_MAX = 1_000;
-
-export interface AuditDetail {
-  /**
-   * Also load the changed fields, which take tens of KB per version at worst. Default: only the
-   * summaries.
-   */
-  readonly hasChanges?: boolean;
-}
-
-export type AuditSearch = AuditDetail & Pick<AuditFilter, "user" | "text">;
-
-/** A range of the audit log. A version may have no records, as when a source reports a task. */
-export interface AuditSpan {
-  /** Whole versions, oldest first. */
-  readonly records: readonly AuditRecord[];
-  /** Version ranges in which no record has been lost, oldest first. */
-  readonly ranges: readonly (readonly [from: number, to: number])[];
-  /**
-   * Before this version, the store retains only the copies of each class (audit-classes.ts).
-   * Absent: it has dropped none.
-   */
-  readonly wholeFrom?: number | undefined;
-  /** The store has no later records. */
-  readonly isLast: boolean;
-}
 
 /** An encrypted secret, such as a gateway's key. The store cannot read it: see ca/vault.ts. */
 export interface SealedSecret {
@@ -270,6 +245,8 @@ export interface Commit extends DiscoveredChange {
   readonly user: string;
   readonly actions: readonly string[];
   readonly atMs: number;
+  /** The author is no admin. Such records have their own log, so that they evict no admin's. */
+  readonly isByWriter?: boolean | undefined;
   /**
    * Undo data; see registry/changes/undo-log.ts. It is stored separately, so that reading the audit
    * log does not load it.
@@ -369,9 +346,16 @@ export interface Store {
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>>;
   /** The newest records that match, newest first. */
-  audit(countMax: number, search?: AuditSearch): Promise<readonly AuditRecord[]>;
-  /** The records of at most `versionsMax` versions after `version` that the store still has. */
-  auditAfter(version: number, versionsMax: number, detail?: AuditDetail): Promise<AuditSpan>;
+  audit(countMax: number, search?: AuditSearch): Promise<readonly LoggedRecord[]>;
+  /** The retained records of the `versionsMax` versions after `version`, oldest first. */
+  auditAfter(
+    version: number,
+    versionsMax: number,
+    detail?: AuditDetail,
+  ): Promise<readonly LoggedRecord[]>;
+  /** Appends records durably, and creates no version. After a rejection, they may be stored. */
+  appendAudit(append: AuditAppend): Promise<void>;
+  readonly auditSegments: AuditSegments;
   /**
    * Commit.sealedEdits of that version. Undefined: it had none, or UNDO_CHANGES_MAX later commits
    * have displaced it.

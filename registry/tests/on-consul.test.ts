@@ -1,5 +1,6 @@
 // Tests two config servers over one real Consul. They act as one logical server to agents and
 // operators, also when Consul fails.
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -24,6 +25,7 @@ import type {
   Manifest,
 } from "../../agent/api/session/session.ts";
 import type { UpgradeServers } from "../../agent/api/session/upgrades.ts";
+import { openCheckpoint } from "../../agent/audit/checkpoint.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
@@ -243,13 +245,23 @@ test("an OIDC login begins at one server and ends at another, and both see the s
     expect([CLIENT.secret, body.token].filter((secret) => text.includes(secret))).toEqual([]);
     await operate(second, "DELETE", `/v1/oidc/sessions/${body.operator}`);
     await eventually("its end", () => hasStatus(401));
-    const exported = (await operate<AuditPage>(first, "GET", "/v1/audit/export")).body;
-    expect(exported).toEqual((await operate<AuditPage>(second, "GET", "/v1/audit/export")).body);
-    expect(exported.missing).toEqual([]);
-    expect(exported.records.at(-2)).toMatchObject({ user: body.operator });
+    const path = "/v1/audit/records?log=access";
+    const exported = (await operate<AuditPage>(first, "GET", path)).body;
+    expect(exported).toEqual((await operate<AuditPage>(second, "GET", path)).body);
+    expect(exported.lines.at(-1)).toContain(`"user":"${body.operator}"`);
   } finally {
     await issuer.stop();
   }
+});
+
+test("both servers sign the same audit checkpoints, also if both create the key at once", async () => {
+  const signed = [first, second].map(async (server) => {
+    const { body } = await operate<AuditResponse>(server, "GET", "/v1/audit/checkpoints");
+    return body.records[0] && openCheckpoint(body.records[0]);
+  });
+  const [one, other] = await Promise.all(signed);
+  expect(one?.tree.size).toBeGreaterThan(0);
+  expect(one).toEqual(other);
 });
 
 test("an operator that is revoked at one server is denied at the other", async () => {

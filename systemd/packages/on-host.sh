@@ -11,7 +11,7 @@ settings="/etc/sysctl.d/ironmesh-agent.conf /etc/systemd/resolved.conf.d/ironmes
 # The SELinux policy module, a copy of its installed version, and the paths that it labels.
 module=/usr/share/selinux/packages/ironmesh.cil
 installed_module=$libexec/installed.cil
-labeled="/usr/bin/meshctl $libexec /etc/ironmesh $state /var/log/ironmesh-agent"
+labeled="/usr/bin/meshctl $libexec /etc/ironmesh $state /var/log/ironmesh-agent /var/log/ironmesh-server"
 
 notice() { echo "ironmesh: $*" >&2; }
 is_active() { systemctl --quiet is-active "$1"; }

@@ -3,12 +3,15 @@
 
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createHash, randomBytes } from "node:crypto";
+import { AUDIT_RECORDS_RETAINED } from "../../agent/api/operator/audit.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { withLeaf } from "../../agent/audit/tree.ts";
+import { downloadLog } from "../../agent/audit/verify.ts";
 import { err, ok } from "../../agent/base/result.ts";
+import { type AuditSearch, readAuditPage } from "../../registry/store/audit/reader.ts";
 import { auditLine } from "../../registry/store/audit-line.ts";
 import {
   type AccessChange,
-  type AuditSearch,
   type Commit,
   memberSince,
   type OperatorRecord,
@@ -51,7 +54,7 @@ const TOKEN: TokenRecord = {
 const use = { secretSha256: "aa", host: "vm-1", atMs: 5000, observedAddress: "10.0.0.7" };
 
 /** One audit record of each retention class, and last a status record. */
-export const AUDITED_CHANGES = [
+const AUDITED_CHANGES = [
   { user: "ann", action: "apply AuthorizationPolicy shop/x" },
   { user: "bob", action: "read recorded and refused calls, for up to an hour" },
   { user: "host/db", action: "host db came back from 10.0.0.7 with an expired certificate" },
@@ -236,13 +239,13 @@ function commitContract(): void {
     await store.commit(change(0, { actions: ["apply a"] }));
     await store.commit(change(1, { actions: [auditLine("apply b", changes), "two\nlines"] }));
     await store.commit(change(2, { actions: ["apply d"] }));
-    expect((await store.auditAfter(1, 1, { hasChanges: true })).records).toMatchObject([
+    expect(await store.auditAfter(1, 1, { hasChanges: true })).toMatchObject([
       { version: 2, action: "apply b", changes },
       { version: 2, action: "two\nlines" },
     ]);
-    const { records } = await store.auditAfter(0, 9);
+    const records = await store.auditAfter(0, 9);
     expect(records.map(({ version }) => version)).toEqual([1, 2, 2, 3]);
-    expect(await store.auditAfter(3, 9)).toEqual({ records: [], ranges: [], isLast: true });
+    expect(await store.auditAfter(3, 9)).toEqual([]);
   });
 
   test("audit reads omit the stored edits, and include changed fields only on request", async () => {
@@ -250,13 +253,27 @@ function commitContract(): void {
     const sealedEdits = "k".repeat(64_000);
     await store.commit(change(0, { actions: [auditLine("apply ä", changes)], sealedEdits }));
     await store.commit(change(1, { actions: ["two\nlines"] }));
-    const first = { version: 1, atMs: 1000, user: "admin", action: "apply ä" };
-    const second = { ...first, version: 2, action: "two\nlines" };
+    const common = {
+      source: "server",
+      time: "1970-01-01T00:00:01.000Z",
+      event: "change",
+      user: "admin",
+      log: "operators",
+      epoch: 7,
+    } as const;
+    const first = { ...common, id: "operators/0/1000", index: 0, version: 1, action: "apply ä" };
+    const second = {
+      ...common,
+      id: "operators/1/1000",
+      index: 1,
+      version: 2,
+      action: "two\nlines",
+    };
     expect(await store.audit(9)).toEqual([second, first]);
-    expect((await store.auditAfter(0, 9)).records).toEqual([first, second]);
+    expect(await store.auditAfter(0, 9)).toEqual([first, second]);
     const [whole, detail] = [{ ...first, changes }, { hasChanges: true }];
     expect(await store.audit(9, detail)).toEqual([second, whole]);
-    expect((await store.auditAfter(0, 9, detail)).records).toEqual([whole, second]);
+    expect(await store.auditAfter(0, 9, detail)).toEqual([whole, second]);
     expect([await store.sealedEdits(1), await store.sealedEdits(2)]).toEqual([
       sealedEdits,
       undefined,
@@ -275,24 +292,46 @@ function commitContract(): void {
     for (const text of ["spec.host", "SHOP", "%"]) expect(await versions(9, { text })).toEqual([]);
   });
 
-  test("versions without audit lines are reported as retained and hide no later record", async () => {
-    for (const [i, actions] of [[], [], ["apply c"], []].entries())
-      await store.commit(change(i, { actions }));
-    const [lines, versions]: [string[], number[]] = [[], []];
-    for (let isLast = false; !isLast; ) {
-      const span = await store.auditAfter(versions.at(-1) ?? 0, 1);
-      lines.push(...span.records.map(({ action }) => action));
-      for (const [from, to] of span.ranges) for (let at = from; at <= to; at++) versions.push(at);
-      isLast = span.isLast;
-    }
-    expect([lines, versions]).toEqual([["apply c"], [1, 2, 3, 4]]);
+  test("a flood evicts only the oldest records of its own log, and the rest still verifies", async () => {
+    for (const [i, { user, action }] of AUDITED_CHANGES.entries())
+      await store.commit(change(i, { user, actions: [action] }));
+    const actions = Array.from({ length: AUDIT_RECORDS_RETAINED / 2 }, () => "apply shop/a");
+    for (const i of [0, 1, 2])
+      await store.commit(change(AUDITED_CHANGES.length + i, { actions, isByWriter: true }));
+    expect(await store.auditAfter(0, AUDITED_CHANGES.length + 1)).toMatchObject([
+      ...AUDITED_CHANGES,
+    ]);
+    const { auditSegments } = store;
+    const log = await downloadLog(
+      { auditPage: (...at) => readAuditPage(auditSegments, ...at) },
+      "writers",
+    );
+    if (!log.ok) throw new Error(log.error);
+    const { before, leaves } = log.value;
+    expect([before.size, leaves.length]).toEqual([actions.length, AUDIT_RECORDS_RETAINED]);
+    expect(await auditSegments.heads(["writers"])).toMatchObject([
+      { after: leaves.reduce(withLeaf, before) },
+    ]);
+  });
+
+  test("concurrent appends get consecutive indexes and create no version", async () => {
+    const draft = {
+      time: new Date(0).toISOString(),
+      event: "certificate",
+      user: "host/a",
+      action: "x".repeat(5_000),
+    } as const;
+    await Promise.all(
+      [0, 1, 2, 3].map(() => store.appendAudit({ log: "certificates", drafts: [draft] })),
+    );
+    const records = await store.audit(9, { log: "certificates" });
+    expect(records.map(({ index }) => index)).toEqual([3, 2, 1, 0]);
+    expect([(await store.position()).version, await store.audit(9)]).toEqual([0, []]);
   });
 
   test("the audit log returns the actor and action, newest first", async () => {
     await store.commit(change(0, { actions: ["apply a", "apply b"], user: "ann" }));
-    expect(await store.audit(1)).toEqual([
-      { version: 1, atMs: 1000, user: "ann", action: "apply b" },
-    ]);
+    expect(await store.audit(1)).toMatchObject([{ version: 1, user: "ann", action: "apply b" }]);
   });
 }
 
@@ -327,8 +366,8 @@ function accessContract(): void {
     );
     expect(await store.operators()).toEqual([bob]);
     expect((await store.position()).version).toBe(1);
-    expect(await store.audit(9)).toEqual([
-      { version: 1, atMs: 1000, user: "bob", action: "revoke operator ann" },
+    expect(await store.audit(9)).toMatchObject([
+      { version: 1, user: "bob", action: "revoke operator ann" },
     ]);
   });
 
@@ -513,7 +552,7 @@ function groupTokenContract(): void {
     ]);
     const { version, hosts } = await store.state();
     expect([version, hosts.length]).toEqual([before.version + 1, 4]);
-    expect((await store.auditAfter(before.version, 9)).records).toHaveLength(4);
+    expect(await store.auditAfter(before.version, 9)).toHaveLength(4);
     expect(await store.useToken(use)).toEqual({ ok: false, error: "token_used" });
     const { tokens } = await store.access();
     expect(tokens.filter(({ usedAtMs }) => usedAtMs !== undefined)).toHaveLength(1);

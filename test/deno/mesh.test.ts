@@ -43,6 +43,10 @@ function underDeno(runtime: string): void {
     expect(suite("traffic/http", "^(requests|bodies|ends)")).toBeGreaterThanOrEqual(8);
   });
 
+  test("agents and servers send audit records to real collectors", () => {
+    expect(suite("observability/audit", "^each collector")).toBe(2);
+  });
+
   test("a gateway terminates client TLS and forwards over mTLS", () => {
     expect(suite("gateways/gateways", "^an agent at the edge (serves|ends|carries)")).toBe(3);
   });

@@ -142,6 +142,14 @@ function underDeno(deno: string): void {
     suites(["registry/ca/check-credential.test.ts"], [unusable]);
   });
 
+  test("audit records are signed, buffered and sent to each kind of sink", () => {
+    suites([
+      "agent/audit/checkpoint.test.ts",
+      "agent/audit/export/disk-buffer.test.ts",
+      "agent/audit/export/sinks.test.ts",
+    ]);
+  });
+
   test("the embedded store passes the Store contract", () => {
     suites(["registry/store/sqlite.test.ts"]);
   });
@@ -184,6 +192,8 @@ function underDeno(deno: string): void {
     expect(
       meshctl("token", "create", "--host", "vm1", "--service-account", "default/reviews"),
     ).toMatch(/im1\.\S{100}/);
+    meshctl("audit", "export", "--append-to", join(directory, "audit"));
+    expect(meshctl("audit", "verify", join(directory, "audit"))).toContain("certificates: ok: 1 ");
     // Deno treats a resumed session as authorized, even if its certificate was invalid.
     const [refusal, afterResuming] = await requestAsImpostor(new URL(first.url));
     expect([refusal.slice(0, 12), afterResuming]).toEqual(["HTTP/1.1 401", ""]);

@@ -5,6 +5,7 @@
 import * as z from "zod";
 import { headerFormat } from "../schema/header-text.ts";
 import { across, duration, fields, list, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
+import { auditSettings } from "../telemetry/audit-sinks.ts";
 import { logProviders, meshFormat, meshLogFields } from "../telemetry/log-providers.ts";
 import { openTelemetryProvider } from "../telemetry/otlp-provider.ts";
 import { HIDDEN_REASON, HIDDEN_VALUE } from "../telemetry/provider-headers.ts";
@@ -212,6 +213,11 @@ export const meshConfigSpec = fields(
       .optional()
       .describe("Providers for workloads whose Telemetry resources name none."),
     ...meshLogFields,
+    audit: auditSettings
+      .optional()
+      .describe(
+        "Not in Istio. Exports [audit records](../tasks/audit.md). Default: servers only store theirs, and agents write to standard output.",
+      ),
   },
   {
     notYet: {

@@ -6,7 +6,7 @@ import type { Problem } from "../../base/result.ts";
 import type { GatewayApiStatus } from "../gateway-api/status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
 import type { FailClosedResource } from "../session/session.ts";
-import type { AuditRecord } from "./audit.ts";
+import type { LoggedRecord } from "./audit.ts";
 import type { Role } from "./roles.ts";
 
 export const OPERATOR_BODY_BYTES_MAX = 33_554_432;
@@ -250,7 +250,7 @@ export interface RevokeResponse extends RevokedGroupTokens {
 
 /** GET /v1/audit, newest first; see AuditFilter. */
 export interface AuditResponse {
-  readonly records: readonly AuditRecord[];
+  readonly records: readonly LoggedRecord[];
 }
 
 /**
@@ -296,6 +296,8 @@ export interface MeshStatus {
   readonly sources?: readonly SourceStatus[];
   /** Tasks that a TaskWorkload selects but that have no identity, with the reason. Absent: none. */
   readonly taskWarnings?: readonly Problem[];
+  /** One text for each audit sink that the responding server cannot reach. Absent: none. */
+  readonly auditFailures?: readonly string[];
 }
 /** The status of a discovery source, as seen by the responding server. */
 export interface SourceStatus {

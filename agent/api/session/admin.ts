@@ -86,6 +86,7 @@ export interface AgentWarning {
   /** A stable id for programs. */
   readonly code:
     | "access_log_failed"
+    | "audit_sink_failed"
     | "app_not_ready"
     | "certificate_write_failed"
     | "clock_skew"

@@ -25,8 +25,6 @@ const LOCAL_FACILITIES = [
   "local6",
   "local7",
 ] as const;
-export const facilityNumber = (name: string): number =>
-  ({ user: 1, daemon: 3 })[name] ?? 16 + Number(name.slice("local".length));
 
 /** Leaves half of the maximum line length for values. */
 const FORMAT_BYTES_MAX = 2_048;
@@ -141,6 +139,23 @@ const SYSLOG_ADDRESS =
 export const isSyslogAddress = (text: string): boolean =>
   SYSLOG_ADDRESS.test(text) && (text.startsWith("/") || URL.canParse(text));
 
+export const fileRotation = fields({
+  maxMegabytes: z
+    .int()
+    .min(0)
+    .max(10_240)
+    .optional()
+    .describe("Size in MiB at which the file is rotated. 0: never, as for logrotate. Default 50."),
+  maxFiles: z.int().min(1).max(100).optional().describe("Rotated files that are kept. Default 3."),
+})
+  .optional()
+  .describe("Not in Istio. Bounds the disk space of a file.");
+
+export const syslogFacility = z
+  .enum(["user", "daemon", ...LOCAL_FACILITIES])
+  .optional()
+  .describe("Default `local0`.");
+
 export const logProviders = {
   envoyFileAccessLog: fields({
     path: z
@@ -150,24 +165,7 @@ export const logProviders = {
       .describe(`${PATH_PROSE} Default \`${STDOUT_PATH}\`.`),
     logFormat: lineFormat,
     omitEmptyValues: formatFields.omitEmptyValues,
-    rotation: fields({
-      maxMegabytes: z
-        .int()
-        .min(0)
-        .max(10_240)
-        .optional()
-        .describe(
-          "Size in MiB at which the file is rotated. 0: never, as for logrotate. Default 50.",
-        ),
-      maxFiles: z
-        .int()
-        .min(1)
-        .max(100)
-        .optional()
-        .describe("Rotated files that are kept. Default 3."),
-    })
-      .optional()
-      .describe("Not in Istio. Bounds the disk space of a file."),
+    rotation: fileRotation,
   })
     .check(
       across(({ path = STDOUT_PATH, rotation }, report) => {
@@ -188,10 +186,7 @@ export const logProviders = {
       .describe(
         "`/dev/log` (default), `udp://HOST:PORT` or `tcp://HOST:PORT`. Agents connect directly, outside the mesh and without TLS.",
       ),
-    facility: z
-      .enum(["user", "daemon", ...LOCAL_FACILITIES])
-      .optional()
-      .describe("Default `local0`."),
+    facility: syslogFacility,
     logFormat: lineFormat,
   })
     .optional()

@@ -13,7 +13,7 @@ export const headerName = z
   .string()
   .regex(/^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,256}$/, { error: "must be the name of a header" });
 
-const headers = list(
+export const exportHeaders = list(
   fields(
     {
       name: headerName
@@ -41,7 +41,7 @@ const timeout = duration.optional().describe("Time limit of one export request. 
 /** Fields of every provider that exports by OTLP. */
 export const otlpEndpoint = {
   ...providerService("collector"),
-  grpc: fields({ timeout, initialMetadata: headers })
+  grpc: fields({ timeout, initialMetadata: exportHeaders })
     .optional()
     .describe("Export by gRPC, the default. The port must be of protocol GRPC or HTTP2."),
   http: fields({
@@ -53,7 +53,7 @@ export const otlpEndpoint = {
       .optional()
       .describe("Default: OTLP's path of the signal, such as `/v1/traces`."),
     timeout,
-    headers,
+    headers: exportHeaders,
     encoding: z
       .enum(["PROTOBUF", "JSON"])
       .optional()

@@ -79,7 +79,7 @@ export class AgentLogs {
     const sink = this.#sinks.get(key) ?? this.#open(key, to);
     sink.isUsed = true;
     sink.queue.add(lines);
-    this.#count(sink.name, dropped);
+    this.countDropped(sink.name, dropped);
   }
 
   get series(): readonly TableView[] {
@@ -131,14 +131,14 @@ export class AgentLogs {
       {
         writer,
         timers: this.#deps.timers,
-        onDropped: (lines) => this.#count(output, lines),
+        onDropped: (lines) => this.countDropped(output, lines),
         onFailing: (reason) => warn("cannot write a log", { reason }),
         onRecovered: (lost) => warn("writing a log again", { lost }),
       },
     );
   }
 
-  #count(output: string, lines: number): void {
+  countDropped(output: string, lines: number): void {
     if (lines === 0) return;
     this.#dropped ??= new GrownTable();
     const name = "ironmesh_log_lines_dropped_total";

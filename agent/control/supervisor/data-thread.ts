@@ -29,6 +29,7 @@ import type {
 export interface DataThreadsDeps {
   spawn(events: ThreadEvents): ThreadHandle;
   writeAccess(lines: string, dropped: number, to: LogDestination | undefined): void;
+  writeAudit(owner: string, lines: string): void;
   /** See agent/control/admin/tap.ts. */
   onTapReply?(requestId: number, calls: ThreadCalls): void;
   /** See FromThread. */

@@ -161,6 +161,7 @@ function start(count: number, names = NO_NAMES, growth?: Autoscaling, log = SILE
       return thread;
     },
     closeLeftBehind: ({ descriptors }) => closed.push(descriptors.epoll),
+    writeAudit: () => undefined,
     writeAccess() {},
     onHostChanged: () => {},
     onHeartbeatEvent: () => {},

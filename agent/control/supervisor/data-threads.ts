@@ -319,6 +319,9 @@ export class DataThreads {
       case "only_movable":
         this.#deps.onMoving?.(thread, message);
         return;
+      case "audit":
+        this.#deps.writeAudit(message.owner, message.lines);
+        return;
       case "access":
         this.#deps.writeAccess(message.lines, message.dropped, message.to);
         return;

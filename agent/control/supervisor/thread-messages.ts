@@ -298,6 +298,8 @@ export type FromThread =
       readonly dropped: number;
       readonly to?: LogDestination;
     }
+  /** See AccessLog.addAudit(). */
+  | { readonly type: "audit"; readonly owner: string; readonly lines: string }
   | { readonly type: "tap"; readonly requestId: number; readonly calls: ThreadCalls }
   | {
       readonly type: "log";

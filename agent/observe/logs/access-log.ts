@@ -20,12 +20,14 @@ export interface AccessLogConfig {
   readonly batchCharsMax: number;
 }
 export const ACCESS_LOG_DEFAULTS: AccessLogConfig = { mode: "off", batchCharsMax: 1_048_576 };
+const AUDIT_BATCH_CHARS = 65_536;
 
 export interface AccessLogSink {
   /**
    * Each of `lines` ends in a line feed. `dropped` counts the lines that did not fit in this batch.
+   * With `auditOwner`, they are audit records: see AccessLog.addAudit().
    */
-  write(lines: string, dropped: number): void;
+  write(lines: string, dropped: number, auditOwner?: string): void;
 }
 
 /**
@@ -78,10 +80,14 @@ export class AccessLog extends LineBatch {
   readsResponses = false;
   /** True if a format includes the local address of upstream connections. */
   readsLocalAddresses = false;
+  readonly #sink: AccessLogSink;
+  /** The audit records of this iteration, by owner. */
+  readonly #audits = new Map<string, string>();
 
   constructor(config: AccessLogConfig, sink: AccessLogSink) {
     super(config.batchCharsMax, sink);
     this.mode = config.mode;
+    this.#sink = sink;
   }
 
   /** If false, callers need not collect details of a call, and report its end only if it failed. */
@@ -119,9 +125,22 @@ export class AccessLog extends LineBatch {
     this.addLine(jsonLine(record));
   }
 
+  /** Never drops the line. `owner` names the share of the audit buffer that it uses. */
+  addAudit(owner: string, line: string): void {
+    const lines = `${this.#audits.get(owner) ?? ""}${line}\n`;
+    this.#audits.set(owner, lines);
+    if (lines.length >= AUDIT_BATCH_CHARS) this.#flushAudits();
+  }
+
+  #flushAudits(): void {
+    for (const [owner, lines] of this.#audits) this.#sink.write(lines, 0, owner);
+    this.#audits.clear();
+  }
+
   /** Called once per iteration of the thread's event loop. */
   override flush(): void {
     super.flush();
+    if (this.#audits.size > 0) this.#flushAudits();
     this.listener?.flush();
   }
 }

@@ -1,5 +1,6 @@
 // Counts and logs matches of AUDIT and dry-run policies, which never deny. An operator configured
 // these policies for their output, so the lines are written in every access log mode.
+
 import type { Clock } from "../../base/clock.ts";
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 import type { Authorization } from "../../policy/authorization-rules.ts";
@@ -14,6 +15,7 @@ import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { SeriesTable } from "../metrics/series.ts";
 import type { AccessLog } from "./access-log.ts";
+import { callRecord } from "./call-record.ts";
 
 /** Length limit for the joined names of several policies. */
 const POLICY_CHARS_MAX = 256;
@@ -67,10 +69,13 @@ export class PolicyLog {
   record({ name, namespace, authorization }: LocalWorkload, query: AuthzInput): void {
     const { metrics } = this.#deps;
     const workload = `${namespace}/${name}`;
-    for (const policy of auditsOf(authorization, query)) {
+    const policies = auditsOf(authorization, query);
+    for (const policy of policies)
       metrics.counter("ironmesh_audited_total", { workload, policy }).add();
-      const allowed = String(isAllowed(authorization, query));
-      this.#write({ audited_by: policy, allowed }, workload, query);
+    if (policies.length > 0) {
+      const match = { namespace, workload, policies, allowed: isAllowed(authorization, query) };
+      const { owner, line } = callRecord(match, query, this.#deps.clock.wallMs());
+      this.#deps.accessLog.addAudit(owner, line);
     }
     const verdict = dryRunVerdict(authorization, query);
     if (verdict === undefined) return;

@@ -11,6 +11,8 @@ export interface LogFileConfig {
   readonly maxBytes: number;
   /** Number of rotated files to keep. PATH.1 is the newest. */
   readonly maxFiles: number;
+  /** A write resolves only once its lines are on the disk. */
+  readonly isDurable?: boolean;
 }
 
 const { O_WRONLY, O_APPEND, O_CREAT, O_NOFOLLOW, O_NONBLOCK } = constants;
@@ -39,6 +41,7 @@ async function append(config: LogFileConfig, bytes: Buffer): Promise<void> {
     const file = await open(config.path, flags, MODE);
     try {
       rest = rest.subarray(await fill(file, config, rest));
+      if (config.isDurable) await file.sync();
     } finally {
       await file.close();
     }

@@ -17,18 +17,28 @@ const STALL_MS = 10_000;
 
 /** `address`: `udp://HOST:PORT`, `tcp://HOST:PORT`, or the path of a datagram socket. The port defaults to 514. */
 export function syslogWriter(address: string, facility: number): LineWriter {
-  const priority = `<${facility * 8 + INFORMATIONAL}>`;
-  if (address.startsWith("/")) return localWriter(address, priority);
+  if (address.startsWith("/")) return localWriter(address, priorityOf(facility));
   const url = new URL(address);
-  const server = { host: url.hostname.replace(/^\[|\]$/g, ""), port: Number(url.port || 514) };
-  const own = hostname().replace(/[^!-~]/g, "") || "-";
-  const messagesOf = (lines: string): string[] =>
-    prefixed(
-      `${priority}1 ${new Date().toISOString()} ${own} ${APP_NAME} ${process.pid} access - `,
-      lines,
-    );
-  return (url.protocol === "udp:" ? udpWriter : tcpWriter)(server, messagesOf);
+  const messagesOf = (lines: string) => prefixed(syslogHeader(facility, "access"), lines);
+  return (url.protocol === "udp:" ? udpWriter : tcpWriter)(serverOf(url, 514), messagesOf);
 }
+
+const priorityOf = (facility: number): string => `<${facility * 8 + INFORMATIONAL}>`;
+
+export const serverOf = (url: URL, defaultPort: number): Server => ({
+  host: url.hostname.replace(/^\[|\]$/g, ""),
+  port: Number(url.port || defaultPort),
+});
+
+/** The text before a message (RFC 5424 6), with the current time. */
+export function syslogHeader(facility: number, messageId: string): string {
+  const own = hostname().replace(/[^!-~]/g, "") || "-";
+  return `${priorityOf(facility)}1 ${new Date().toISOString()} ${own} ${APP_NAME} ${process.pid} ${messageId} - `;
+}
+
+/** Frames messages for TCP and TLS. */
+export const octetCounted = (messages: readonly string[]): string =>
+  messages.map((one) => `${Buffer.byteLength(one)} ${one}`).join("");
 
 const prefixed = (header: string, lines: string): string[] =>
   lines
@@ -71,8 +81,8 @@ function tcpWriter(server: Server, messagesOf: (lines: string) => string[]): Lin
       return withTimeout(made, (done) => made.once("connect", () => done()));
     },
     write(lines) {
-      const frames = messagesOf(lines).map((one) => `${Buffer.byteLength(one)} ${one}`);
-      return socket && withTimeout(socket, (done) => socket?.write(frames.join(""), done));
+      const frames = octetCounted(messagesOf(lines));
+      return socket && withTimeout(socket, (done) => socket?.write(frames, done));
     },
     close: () => void socket?.destroy(),
   };

@@ -168,6 +168,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
   });
   const host = canonicalHost(input.host);
   warnAboutPublicNames(services, problems);
+  const audit = sources.MeshConfig[0]?.spec.audit;
   const pathNormalization = pathNormalizationOf(sources.MeshConfig);
   const selected = localWorkloads(input.host.name, sources)
     .map((workload) => rules.clientOf(workload))
@@ -267,6 +268,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       ...(rollouts.running.length === 0 ? {} : { rollouts: rollouts.running }),
       outboundPolicy,
       ...(pathNormalization === undefined ? {} : { pathNormalization }),
+      ...(audit === undefined ? {} : { audit }),
       ...(dataThreads === undefined ? {} : { dataThreads }),
       ...(problems.closedParts.length === 0 ? {} : { failClosed: problems.closedParts }),
     },

@@ -18,6 +18,7 @@ export const REPORTING_FIELDS = [
   "accessLogFile",
   "accessLogFormat",
   "accessLogEncoding",
+  "audit",
 ];
 
 /** Maps `KIND.FIELD` to the form of its value, or to its allowed values. */

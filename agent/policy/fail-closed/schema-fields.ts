@@ -506,6 +506,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     accessLogFile: "string",
     accessLogFormat: "string",
     accessLogEncoding: ["TEXT","JSON"],
+    audit: "mapping",
   },
   "Workload": {
     hosts: "list",

@@ -120,7 +120,7 @@ function grpcOutcome({ head, content, grpcStatus }: Reply): ExportOutcome {
 }
 
 /** Field 1 of `partial_success`, which is field 1 in the responses of all signals. */
-function rejectedIn(response: Uint8Array): number {
+export function rejectedIn(response: Uint8Array): number {
   const reader = new ProtobufReader(response);
   while (reader.next()) {
     if (reader.field !== 1) continue;

@@ -22,6 +22,7 @@ export const LABELED_PATHS = [
   "/etc/ironmesh",
   "/var/lib/ironmesh",
   "/var/log/ironmesh-agent",
+  "/var/log/ironmesh-server",
 ] as const;
 
 /** Resolves to undefined if SELinux is disabled. */

@@ -91,7 +91,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
 
 async function printSources(
   { terminal }: CommandContext,
-  { sources = [], taskWarnings = [] }: MeshStatus,
+  { sources = [], taskWarnings = [], auditFailures = [] }: MeshStatus,
   nowMs: number,
 ): Promise<void> {
   const stateOf = ({ state, sinceMs }: SourceStatus): string => {
@@ -111,6 +111,7 @@ async function printSources(
     for (const line of [...problemLines, ...notes]) terminal.out(clean(`source ${name}: ${line}`));
   }
   for (const { document, reason } of taskWarnings) terminal.out(clean(`${document}: ${reason}`));
+  for (const failure of auditFailures) terminal.out(clean(`server: ${failure}`));
 }
 
 function buildRows({ builds }: AgentStatus): [string, string][] {

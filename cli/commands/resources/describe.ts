@@ -1,7 +1,7 @@
 // Implements `meshctl describe`: shows one resource with its current warnings and recent changes.
 import type { GatewayApiStatus } from "../../../agent/api/gateway-api/status.ts";
 import { kindOf, namespaceFor, typeOf } from "../../../agent/api/kinds.ts";
-import type { AuditRecord } from "../../../agent/api/operator/audit.ts";
+import type { LoggedRecord } from "../../../agent/api/operator/audit.ts";
 import { titleOf } from "../../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
@@ -106,12 +106,12 @@ async function descriptionText(description: {
   readonly resource: ResourceDocument;
   readonly status: GatewayApiStatus | undefined;
   readonly problems: readonly Problem[];
-  readonly changes: readonly AuditRecord[];
+  readonly changes: readonly LoggedRecord[];
 }): Promise<string> {
   const { resource, status, problems, changes } = description;
   const { problemText } = await import("../../../agent/api/problem-text.ts");
-  const rows = changes.map(({ atMs, version, user, action, changes: fields = [] }) => [
-    new Date(atMs).toISOString().slice(0, 19),
+  const rows = changes.map(({ time, version, user, action, changes: fields = [] }) => [
+    time.slice(0, 19),
     String(version),
     user,
     [action.split(" ")[0], ...fields.map(({ path }) => path)].join(" "),

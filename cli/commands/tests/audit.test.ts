@@ -1,12 +1,13 @@
 // `meshctl audit` and its export against a real server.
-import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { appendFileSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { LoggedRecord } from "../../../agent/api/operator/audit.ts";
 import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
+import { apiRequest } from "../../../test/support/server/config-server-client.ts";
 import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
-import { CommandFailure } from "../../base/failure.ts";
-import { ServerClient } from "../../client/server-client.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-audit-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
@@ -30,7 +31,7 @@ const routes = (timeout: string, key: string) => ({
     ],
   },
 });
-const exported = (): { id: string; version: number; action: string }[] =>
+const exported = (): LoggedRecord[] =>
   readFileSync(file, "utf8")
     .trimEnd()
     .split("\n")
@@ -71,90 +72,67 @@ test("audit filters select by operator, text and time before the limit applies",
   expect((await meshctl("audit", "--since", "yesterday")).exitCode).toBe(2);
 });
 
-test("an export resumes at its cursor over several pages, without a repeated or missing record", async () => {
-  expect((await meshctl("audit", "export", "--append-to", file)).exitCode).toBe(0);
-  await mesh.registry.close();
-  await mesh.changeStore(150, () => ["noise", "more"]);
-  await mesh.restart();
-  for (const count of [300, 0])
-    expect((await meshctl("audit", "export", "--append-to", file)).err).toStartWith(
-      `exported ${count} records`,
-    );
-  const versions = exported().map(({ version }) => version);
-  expect(versions).toEqual(versions.toSorted((a, b) => a - b));
-  expect([versions.length, new Set(exported().map(({ id }) => id)).size]).toEqual([304, 304]);
+test("a join, its certificate and a writer's changes go to their own logs", async () => {
+  await mesh.join("vm1", "10.0.0.1");
+  const writer = { name: "dev", roles: ["write:shop"] };
+  const { body } = await mesh.request<{ token: string }>("POST", "/v1/operators", writer);
+  const as = { operator: body.token };
+  const policy = {
+    apiVersion: "security.istio.io/v1",
+    kind: "AuthorizationPolicy",
+    metadata: { name: "web", namespace: "shop" },
+    spec: {},
+  };
+  await apiRequest(mesh.registry, "POST", "/v1/apply", { documents: [policy] }, as);
+  const path = "/v1/resources/security.istio.io%2Fv1/AuthorizationPolicy/shop/web";
+  await apiRequest(mesh.registry, "DELETE", path, undefined, as);
+  const read = async (log: string) =>
+    JSON.parse((await meshctl("audit", "--log", log, "-o", "json")).out);
+  expect(await read("writers")).toMatchObject([{ user: "dev" }, { user: "dev" }]);
+  expect(await read("hosts")).toMatchObject([{ event: "join", action: "join host vm1" }]);
+  expect(await read("certificates")).toMatchObject([
+    {
+      event: "certificate",
+      user: "host/vm1",
+      details: { sha256: expect.stringMatching(/^\w{64}$/) },
+    },
+    { user: "server" },
+  ]);
 });
 
-test("an export reports dropped versions and fails, and rejects a cursor from another store", async () => {
+async function addRecords(versions: number, each: number, line = "noise"): Promise<void> {
   await mesh.registry.close();
-  await mesh.changeStore(3, (i) =>
-    i < 2 ? ["lost"] : Array.from({ length: 10_001 }, () => '=1+1,"\n\u001b'),
-  );
+  await mesh.changeStore(versions, () => new Array(each).fill(line));
   await mesh.restart();
-  const resumed = await meshctl("audit", "export", "--append-to", file);
-  expect(resumed).toMatchObject({
-    exitCode: 1,
-    err: expect.stringContaining("versions 155 to 156"),
-  });
-  expect(exported()).toHaveLength(304 + 10_001);
-  const csv = (await meshctl("audit", "export", "--format", "csv")).out.split("\n");
-  expect([csv.length, csv[0]]).toEqual([10_002, "id,time,version,user,action,changes"]);
-  expect(csv[1]).toEndWith(`"157","test","'=1+1,""  ",""`);
-  expect((await meshctl("audit", "export", "--after", "1.1")).err).toContain(
-    "was its store restored?",
-  );
-});
+}
 
-test("versions without records are not a gap, and a line truncated by a crash loses no record", async () => {
-  await mesh.registry.close();
-  await mesh.changeStore(5, (i) => (i === 2 ? ["between"] : []));
-  await mesh.restart();
-  appendFileSync(file, '{"id":"torn');
-  const resumed = await meshctl("audit", "export", "--append-to", file);
-  expect(resumed).toMatchObject({
+test("an export resumes at its cursor, and replaces the dropped records in a verification", async () => {
+  for (const versions of [0, 2, 2]) {
+    await addRecords(versions, 3_400);
+    expect((await meshctl("audit", "export", "--append-to", file)).exitCode).toBe(0);
+  }
+  expect((await meshctl("audit", "export", "--append-to", file)).err).toStartWith("exported 0 ");
+  const indexes = exported().flatMap(({ log, index }) =>
+    log === "operators" ? (index ?? []) : [],
+  );
+  expect(indexes).toEqual([...indexes.keys()]);
+  expect(await meshctl("audit", "verify", file)).toMatchObject({
     exitCode: 0,
-    err: expect.stringMatching(/^exported 1 .*\.162$/),
+    out: expect.stringContaining("operators: ok: 10200 records verified"),
   });
-  const last = readFileSync(file, "utf8").trimEnd().split("\n").at(-1) ?? "";
-  expect(JSON.parse(last)).toMatchObject({ action: "between" });
 });
 
-test("churn evicts no operator's record, and the export reports the lost ones once", async () => {
-  await mesh.registry.close();
-  const [churn, applied] = ["discover web: 2 endpoints", "apply AuthorizationPolicy shop/x"];
-  await mesh.changeStore(4, (i) => [i % 2 === 0 ? churn : applied]);
-  await mesh.changeStore(1, () => Array.from({ length: 10_000 }, () => "ready"), "host/web-1");
-  await mesh.restart();
-  const resumed = await meshctl(
-    "audit",
-    "export",
-    "--after",
-    readFileSync(`${file}.cursor`, "utf8").trim(),
-  );
-  const lines = resumed.out.split("\n");
-  expect(lines.slice(0, 3).map((line) => JSON.parse(line).action)).toEqual([
-    applied,
-    applied,
-    "ready",
-  ]);
-  expect([resumed.exitCode, resumed.err.match(/versions .*/g)]).toEqual([
-    1,
-    ["versions 163 to 165"],
-  ]);
-  expect((await meshctl("audit", "--match", applied)).out.split(applied)).toHaveLength(3);
-});
-
-test("an export that loses the server reports the gaps that its cursor has passed", async () => {
-  const pages = spyOn(ServerClient.prototype, "auditPage")
-    .mockResolvedValueOnce({
-      records: [],
-      cursor: "0.9",
-      isLast: false,
-      missing: [[2, 8]],
-      wholeFrom: 9,
-    })
-    .mockImplementationOnce(() => Promise.reject(new CommandFailure("the server is gone")));
-  const { err } = await meshctl("audit", "export", "--after", "0.1");
-  pages.mockRestore();
-  expect(err).toContain("versions 2 to 8");
+test("an export records and reports dropped records, also after a line that a crash truncated", async () => {
+  await addRecords(1, 100, "lost");
+  await addRecords(1, 10_000, '=1+1,"\n\u001b');
+  appendFileSync(file, '{"id":"torn');
+  expect(await meshctl("audit", "export", "--append-to", file)).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining("no longer has records"),
+  });
+  const [next = ""] = readFileSync(file, "utf8").split("torn\n")[1]?.split("\n") ?? [];
+  expect(JSON.parse(next)).toMatchObject({ event: "loss", details: { count: 100 } });
+  const csv = (await meshctl("audit", "export", "--format", "csv")).out.split("\n");
+  expect(csv[0]).toBe("id,time,version,user,action,changes,event,details");
+  expect(csv[1]).toEndWith(`"test","'=1+1,""  ","","change",""`);
 });

@@ -1,20 +1,26 @@
 // In-memory index of the audit log's lines by version. The first read loads the whole log, and
-// later reads only the newer versions. A full read takes up to 160 requests to Consul, and more
+// later reads only the newer versions. A full read takes about 50 requests to Consul, and more
 // with long records.
+import {
+  AUDIT_LOGS,
+  type AuditLogName,
+  type LoggedRecord,
+} from "../../../agent/api/operator/audit.ts";
 import type { ChangeRow } from "../../../agent/api/operator/page-views.ts";
 import { Serial } from "../../../agent/base/serial.ts";
-import { AUDIT_CLASSES, type AuditClass, auditClassOf } from "../../store/audit-classes.ts";
-import { type AuditRecord, type Store, StoreUnavailable } from "../../store/store.ts";
+import { type AuditClass, auditClassOf } from "../../store/audit-classes.ts";
+import { type Store, StoreUnavailable } from "../../store/store.ts";
 
-/** Limit on the lines of each retention class, and on those without a class. */
+/** Limit on the lines of each log. */
 const LINES_MAX = 10_000;
 /** Covers all that a store retains, with room for its rounding to whole versions. */
-const READ_MAX = (AUDIT_CLASSES.length + 2) * LINES_MAX;
+const READ_MAX = AUDIT_LOGS.length * LINES_MAX;
 const LINE_CHARS_MAX = 400;
 /** After more new versions than this, one read of the whole audit is cheaper. */
 const STEP_VERSIONS_MAX = 500;
 
 export interface IndexedChange extends Omit<ChangeRow, "lineCount"> {
+  readonly log: AuditLogName;
   readonly auditClass: AuditClass | undefined;
 }
 
@@ -56,13 +62,16 @@ export class ChangeIndex {
     if (behind === 0) return;
     const isStep = behind > 0 && behind <= STEP_VERSIONS_MAX;
     const records = isStep
-      ? (await this.#store.auditAfter(last.version, behind)).records
+      ? await this.#store.auditAfter(last.version, behind)
       : (await this.#store.audit(READ_MAX)).toReversed();
-    const fresh = changesOf(records.filter(({ version }) => version <= now.version)).reverse();
-    const lines = new Map<AuditClass | undefined, number>();
+    const changes = records.filter(
+      ({ version, event }) => version <= now.version && event !== "epoch",
+    );
+    const fresh = changesOf(changes).reverse();
+    const lines = new Map<AuditLogName, number>();
     this.#changes = [...fresh, ...(isStep ? this.#changes : [])].filter((one) => {
-      const before = lines.get(one.auditClass) ?? 0;
-      lines.set(one.auditClass, before + one.lines.length);
+      const before = lines.get(one.log) ?? 0;
+      lines.set(one.log, before + one.lines.length);
       return before < LINES_MAX;
     });
     this.#read = now;
@@ -70,12 +79,13 @@ export class ChangeIndex {
 }
 
 /** `records`: oldest first. */
-function changesOf(records: readonly AuditRecord[]): IndexedChange[] {
+function changesOf(records: readonly LoggedRecord[]): IndexedChange[] {
   return [...Map.groupBy(records, ({ version }) => version)].map(([version, all]) => {
-    const { user, atMs } = all[0] as AuditRecord;
+    const { user, time, log } = all[0] as LoggedRecord;
+    const atMs = Date.parse(time);
     // A copy, because a substring would keep the whole stored record in memory.
     const lines = all.map(({ action }) => Buffer.from(action.slice(0, LINE_CHARS_MAX)).toString());
-    return { version, user, atMs, lines, auditClass: auditClassOf({ user, actions: lines }) };
+    return { version, user, atMs, lines, log, auditClass: auditClassOf({ user, actions: lines }) };
   });
 }
 

@@ -1,6 +1,7 @@
 // Builds the dashboard's data on recent changes: the audit log by version, and one version with its
 // diffs and undo command.
 
+import type { LoggedRecord } from "../../../agent/api/operator/audit.ts";
 import type {
   ChangePage,
   ChangesPage,
@@ -19,7 +20,7 @@ import {
 import type { Edit } from "../../model/edits.ts";
 import { resourceNameOf } from "../../model/resource-reach.ts";
 import { isRoutine } from "../../store/audit-classes.ts";
-import type { AuditRecord, MeshState, Store } from "../../store/store.ts";
+import type { MeshState, Store } from "../../store/store.ts";
 import { type ChangeIndex, changeRow } from "./change-index.ts";
 import { comparableText } from "./resource-text.ts";
 
@@ -81,7 +82,7 @@ export async function changePage(
 ): Promise<ChangePage | undefined> {
   const change = await readChange(version, deps);
   if (change === undefined) return undefined;
-  const { user, atMs } = change.records[0] as AuditRecord;
+  const { user, time } = change.records[0] as LoggedRecord;
   let chars = 0;
   const edits = change.edits.slice(0, LISTED_MAX).filter(({ before, after }, i) => {
     chars += JSON.stringify([before, after]).length;
@@ -95,7 +96,7 @@ export async function changePage(
     nowMs: deps.clock.wallMs(),
     version,
     user,
-    atMs,
+    atMs: Date.parse(time),
     diffs: edits.map(diffOf),
     records: others.slice(0, LISTED_MAX).map(({ action, changes = [] }) => ({ action, changes })),
     omitted: Math.max(0, others.length - LISTED_MAX),

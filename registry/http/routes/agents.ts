@@ -24,7 +24,8 @@ import { BACKDATE_MS } from "../../../agent/base/clock.ts";
 import type { Log } from "../../../agent/base/log.ts";
 import { parseListenAddress } from "../../../agent/base/net/listen-address.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
-import type { IssueRefusal, Issuer } from "../../ca/issuer.ts";
+import type { CertificateLog } from "../../audit/certificate-log.ts";
+import type { Issued, IssueRefusal, Issuer } from "../../ca/issuer.ts";
 import { hashOfSecret } from "../../ca/secrets.ts";
 import { setOtherAddresses, setReadyWorkloads } from "../../changes/host-changes.ts";
 import type { Mesh, Refusal } from "../../changes/mesh.ts";
@@ -53,6 +54,7 @@ export interface AgentRoutesDeps extends ReturningLimits, JoinCheckDeps {
   readonly joins: JoinBatches;
   readonly hub: Hub;
   readonly issuer: Issuer;
+  readonly certificateLog: CertificateLog;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
@@ -249,6 +251,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a retried join
   hub.noteIssued(host, issued.value.notAfterMs);
   hub.cloneDetector.forget(host); // a machine that was a clone of this host now owns the name
+  await deps.certificateLog.record(`host/${host}`, [issued.value], remoteAddress);
   return c.json({
     host: joined.value.name,
     trustDomain: issuer.trustDomain,
@@ -332,6 +335,7 @@ async function issueToReturning(
   // Audited, because a clone of this host's disk would return the same way.
   const isMember = await returns.record(host.name, returned, whereText(remoteAddress));
   if (!isMember) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // removed meanwhile
+  await deps.certificateLog.record(`host/${host.name}`, [issued.value], remoteAddress);
   const { identity, certificates } = issued.value;
   const trustBundle = deps.issuer.trustBundle;
   return c.json({
@@ -367,13 +371,13 @@ const clockText = (aheadMs: number): string =>
 
 /** Issues all requested certificates or none. */
 async function issueAll(
-  c: Context,
-  { issuer, hub }: AgentRoutesDeps,
+  c: Context<{ Bindings: Bindings }>,
+  { issuer, hub, certificateLog }: AgentRoutesDeps,
   host: HostRecord,
   { csrs, isForMetrics = false }: CertificateRequest,
 ): Promise<Response> {
   const own = hostIdentity(issuer.trustDomain, host.name);
-  const issued: CertificateResponse["issued"][number][] = [];
+  const all: Issued[] = [];
   for (const [i, csr] of csrs.entries()) {
     const one = await issuer.issue(csr, host, isForMetrics);
     if (!one.ok) {
@@ -382,10 +386,12 @@ async function issueAll(
       const hint = `an operator grants it: meshctl grant add ${host.name} NAMESPACE/ACCOUNT`;
       return refuse(c, 403, one.error, `csrs[${i}]: ${reason}`, { hint, problems });
     }
-    const { identity, certificates, notAfterMs } = one.value;
+    const { identity, notAfterMs } = one.value;
     if (identity === own && !isForMetrics) hub.noteIssued(host.name, notAfterMs);
-    issued.push({ identity, certificates });
+    all.push(one.value);
   }
+  await certificateLog.record(`host/${host.name}`, all, c.env.remoteAddress);
+  const issued = all.map(({ identity, certificates }) => ({ identity, certificates }));
   return c.json({ issued, trustBundle: issuer.trustBundle } satisfies CertificateResponse);
 }
 

@@ -40,7 +40,7 @@ import {
 } from "../require-operator.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access.ts";
 import { type AdoptionDeps, adoptionRoutes } from "./adoption.ts";
-import { auditRoutes } from "./audit.ts";
+import { type AuditRoutesDeps, auditRoutes } from "./audit.ts";
 import { type CredentialRoutesDeps, credentialRoutes } from "./credentials.ts";
 import { explainRoutes } from "./explain.ts";
 import { grantRoutes } from "./grants.ts";
@@ -57,6 +57,7 @@ export interface OperatorRoutesDeps
   extends GraphDeps,
     AccessRoutesDeps,
     AdoptionDeps,
+    AuditRoutesDeps,
     OperatorAuthDeps,
     HostRoutesDeps,
     OidcRoutesDeps,
@@ -236,7 +237,7 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
       const roles = c.get("roles");
       const isUnchecked = isAdmin(roles) && c.req.query("force") === "1";
       const check = isUnchecked ? undefined : await checkFor(roles, deps);
-      const removed = await mesh.remove(c.req.param(), c.get("operator"), check);
+      const removed = await mesh.remove(c.req.param(), c.get("operator"), check, !isAdmin(roles));
       if (!removed.ok) return refuseChange(c, removed.error);
       const { epoch, version } = removed.value;
       return c.json({ epoch, version } satisfies DeleteResponse);
@@ -292,12 +293,13 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
   const state = await store.state();
   const { epoch, version } = state;
   const { hosts, missing } = await deps.meshSessions.statuses(state);
-  const failure = deps.storeFailure();
+  const [failure, auditFailures] = [deps.storeFailure(), deps.auditFailures()];
   const [sources, taskWarnings] = [deps.sources(state), deps.mesh.taskWarnings(state)];
   return {
     epoch,
     version,
     ...(failure && { storeFailure: { message: failure.message, hint: failure.hint } }),
+    ...(auditFailures.length === 0 ? {} : { auditFailures }),
     ...(sources.length === 0 ? {} : { sources }),
     ...(taskWarnings.length === 0 ? {} : { taskWarnings }),
     ...deps.secrets.expiringSoon(state, deps.clock.wallMs()),

@@ -1,4 +1,5 @@
 // API routes that list Rollouts, and pause, promote or abort one.
+
 import { Hono } from "hono";
 import * as z from "zod";
 import {
@@ -8,6 +9,7 @@ import {
   type RolloutsResponse,
   type RolloutView,
 } from "../../../agent/api/ironmesh/rollout-status.ts";
+import { isAdmin } from "../../../agent/api/operator/roles.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import { writerCheck } from "../../auth/writer-rules.ts";
 import type { Mesh } from "../../changes/mesh.ts";
@@ -45,6 +47,7 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
         user,
         steer,
         writerCheck(c.get("roles")),
+        !isAdmin(c.get("roles")),
       );
       if (!done.ok && done.error.code === "forbidden")
         return refuse(c, 403, "forbidden", "your roles do not allow changing this Rollout", {

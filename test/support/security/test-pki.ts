@@ -76,7 +76,9 @@ export async function testServerPem(
     signingAlgorithm: ALGORITHM,
     keys,
     extensions: [
-      new x509.SubjectAlternativeNameExtension(names.map((value) => ({ type: "dns", value }))),
+      new x509.SubjectAlternativeNameExtension(
+        names.map((value) => ({ type: /^[\d.]+$/.test(value) ? "ip" : "dns", value })),
+      ),
     ],
   });
   const key = Buffer.from(await crypto.subtle.exportKey("pkcs8", keys.privateKey));

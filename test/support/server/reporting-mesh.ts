@@ -66,8 +66,18 @@ export class ReportingMesh {
   }
 
   /** Call after `registry.close()`. Starts the same server on the same port. */
-  async restart(): Promise<void> {
-    this.registry = await serve(this.#directory, this.registry.port, this.#clock);
+  async restart(isNewEpoch = false): Promise<void> {
+    this.registry = await serve(
+      this.#directory,
+      this.registry.port,
+      this.#clock,
+      undefined,
+      isNewEpoch,
+    );
+  }
+
+  get stateDir(): string {
+    return join(this.#directory, "server");
   }
 
   /**
@@ -250,6 +260,7 @@ function serve(
   port: number,
   ahead: Offsets,
   lifetimeMs?: number,
+  isNewEpoch = false,
 ): Promise<Registry> {
   const real = systemClock();
   const clock = {
@@ -261,6 +272,7 @@ function serve(
       stateDir: join(directory, "server"),
       listen: { address: "127.0.0.1", port },
       advertise: ["127.0.0.1"],
+      isNewEpoch,
       trustDomain: TRUST_DOMAIN,
       ...(lifetimeMs === undefined ? {} : { certificateLifetimeMs: lifetimeMs }),
     },

@@ -1,12 +1,13 @@
 // Compiles `accessLogging` of a workload's Telemetry resources by Istio's rules. A layer that names
 // providers replaces the inherited ones. An entry without providers changes all providers in use.
+
 import {
   compileFormat,
   ISTIO_TEXT_FORMAT,
   type LogFormat,
 } from "../../../api/telemetry/access-format.ts";
+import { facilityNumber, rotationOf } from "../../../api/telemetry/log-defaults.ts";
 import {
-  facilityNumber,
   isSyslogAddress,
   type LogFormatSpec,
   logFileName,
@@ -22,7 +23,6 @@ import { matchesSide, type TelemetryProviders } from "./telemetry-providers.ts";
 const ENVOY = "envoy";
 /** Stands for `accessLogFile`. No provider can have this name. */
 const MESH_FILE = "";
-const MIB = 1_048_576;
 
 /** Warns about each name that is not an access log provider. */
 export function checkAccessLogs(
@@ -105,7 +105,7 @@ function outputOf(
     return to && { to, format: formatOf(file.logFormat, file.omitEmptyValues) };
   }
   if (syslog !== undefined) {
-    const { address = "/dev/log", facility = "local0", logFormat } = syslog;
+    const { address = "/dev/log", facility, logFormat } = syslog;
     const to = { is: "syslog", address, facility: facilityNumber(facility) } as const;
     return isSyslogAddress(address) ? { to, format: formatOf(logFormat) } : undefined;
   }
@@ -130,17 +130,11 @@ function builtIn(
 
 function fileAt(
   path: string,
-  rotation: {
-    readonly maxMegabytes?: number | undefined;
-    readonly maxFiles?: number | undefined;
-  } = {},
+  rotation?: Parameters<typeof rotationOf>[0],
 ): LogDestination | undefined {
   if (path === STDOUT_PATH) return { is: "stdout" };
-  const { maxMegabytes = 50, maxFiles = 3 } = rotation;
   const name = logFileName(path);
-  return name === undefined
-    ? undefined
-    : { is: "file", name, maxBytes: maxMegabytes * MIB, maxFiles };
+  return name === undefined ? undefined : { is: "file", name, ...rotationOf(rotation) };
 }
 
 function formatOf(spec: LogFormatSpec, omitsEmpty = spec?.omitEmptyValues): LogFormat {

@@ -74,8 +74,10 @@ test("an AUDIT policy logs its matches, even if another policy denies them", () 
     expect(sendRequest(mesh)).toStartWith(`HTTP/1.1 ${status} `);
     const policy = { workload: "default/server", policy: "default/audit" };
     expect(mesh.server.count("ironmesh_audited_total", policy)).toBe(1);
-    const allowed = String(status === "200");
-    expect(mesh.server.records()).toMatchObject([{ audited_by: "default/audit", allowed }]);
+    const allowed = status === "200";
+    expect(mesh.server.records()).toMatchObject([
+      { event: "call", details: { policies: ["default/audit"], allowed } },
+    ]);
   }
 });
 

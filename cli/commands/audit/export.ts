@@ -11,7 +11,8 @@ import {
   writeFileSync,
 } from "node:fs";
 import { Option } from "commander";
-import { AUDIT_CURSOR, type AuditPage } from "../../../agent/api/operator/audit.ts";
+import { asciiJson, type LoggedRecord, parseAuditJson } from "../../../agent/api/operator/audit.ts";
+import { AUDIT_CURSOR, batchesAfter } from "../../../agent/audit/cursor.ts";
 import { writeAtomicSync } from "../../../agent/io/atomic-file.ts";
 import { EXIT_FAILED, usage } from "../../base/failure.ts";
 import {
@@ -29,17 +30,15 @@ interface ExportOptions extends ServerOptions {
   readonly after?: string;
   readonly appendTo?: string;
 }
-type Exported = AuditPage["records"][number];
-type Gap = AuditPage["missing"][number];
 
-const CSV_HEAD = "id,time,version,user,action,changes";
+const CSV_HEAD = "id,time,version,user,action,changes,event,details";
 
 export const addAuditExport: AddCommand = (audit, cli) => {
   const command = audit
     .command("export")
     .summary("export the audit log as JSON Lines or CSV")
     .description(
-      "Writes the audit log, oldest entry first. A resumed export exits with 1 if the server has dropped entries since the cursor.",
+      "Writes each log's entries, oldest first, and then its checkpoint. A resumed export exits with 1 if the server has dropped entries since the cursor.",
     )
     .addOption(
       new Option("--format <format>", "output format").choices(["jsonl", "csv"]).default("jsonl"),
@@ -69,21 +68,18 @@ async function exportAudit(cli: CommandContext, options: ExportOptions): Promise
   const client = clientOf(cli, options);
   let head = format === "csv" && (file === undefined || !existsSync(file)) ? [CSV_HEAD] : [];
   let [cursor, count] = [first, 0];
-  const gaps = new Gaps(cli, first !== undefined);
-  for (let isLast = false; !isLast; ) {
-    const page = await client.auditPage(cursor).catch((cause: unknown) => {
-      gaps.end(); // the saved cursor is already past these gaps, so the next run cannot report them
-      throw cause;
-    });
-    const lines = [...head, ...page.records.map(format === "csv" ? csvLine : jsonLine)];
-    if (file !== undefined) append(file, lines, page.cursor);
-    else if (lines.length > 0) terminal.out(lines.join("\n"));
-    gaps.note(page);
-    ({ cursor, isLast } = page);
-    count += page.records.length;
+  for await (const batch of batchesAfter(client, first)) {
+    if (batch.loss !== undefined) {
+      terminal.err(`warning: ${batch.loss}`);
+      cli.setExitCode(EXIT_FAILED);
+    }
+    const lines = [...head, ...batch.lines.map(format === "csv" ? csvLine : asciiJson)];
+    if (file !== undefined) append(file, lines, batch.cursor);
+    else terminal.out(lines.join("\n"));
+    cursor = batch.cursor;
+    count += batch.lines.length;
     head = [];
   }
-  gaps.end();
   terminal.err(`exported ${count} records; cursor ${cursor}`);
 }
 
@@ -92,39 +88,7 @@ function firstCursor({ after, appendTo }: ExportOptions): string | undefined {
   const isSaved = appendTo !== undefined && existsSync(file);
   const cursor = isSaved ? readFileSync(file, "utf8").trim() : after;
   if (cursor === undefined || AUDIT_CURSOR.test(cursor)) return cursor;
-  throw usage(`${isSaved ? file : "--after"} holds no cursor (EPOCH.VERSION)`);
-}
-
-/**
- * Reports lost records. Gaps caused by the store's retention limits share one warning, because
- * there may be thousands.
- */
-class Gaps {
-  readonly #cli: CommandContext;
-  readonly #isResumed: boolean;
-  #dropped: Gap | undefined;
-
-  constructor(cli: CommandContext, isResumed: boolean) {
-    this.#cli = cli;
-    this.#isResumed = isResumed;
-  }
-
-  note({ missing, wholeFrom = 0 }: AuditPage): void {
-    for (const [from, to] of missing)
-      if (to < wholeFrom) this.#dropped = [this.#dropped?.[0] ?? from, to];
-      else this.#report([from, to], "the records", this.#isResumed || from > 1);
-  }
-
-  /** A first export starts at the server's oldest record, so that gap is not a failure. */
-  end(): void {
-    if (this.#dropped !== undefined) this.#report(this.#dropped, "all records", this.#isResumed);
-  }
-
-  #report([from, to]: Gap, lost: string, isFailure: boolean): void {
-    const { terminal, setExitCode } = this.#cli;
-    terminal.err(`warning: the server no longer has ${lost} of versions ${from} to ${to}`);
-    if (isFailure) setExitCode(EXIT_FAILED);
-  }
+  throw usage(`${isSaved ? file : "--after"} holds no cursor of an earlier export`);
 }
 
 /** The records reach the disk before the cursor does, so a crash can repeat records but cannot lose any. */
@@ -147,13 +111,13 @@ function endsWithinLine(fd: number): boolean {
   return size > 0 && readSync(fd, last, 0, 1, size - 1) === 1 && last.toString() !== "\n";
 }
 
-const jsonLine = ({ id, atMs, ...rest }: Exported): string =>
-  jsonText({ id, time: new Date(atMs).toISOString(), ...rest });
-
-const csvLine = ({ id, atMs, version, user, action, changes }: Exported): string =>
-  [id, new Date(atMs).toISOString(), `${version}`, user, action, changes ? jsonText(changes) : ""]
-    .map(csvCell)
+function csvLine(line: string): string {
+  const record: Partial<LoggedRecord> = parseAuditJson(line) ?? { action: line };
+  const { id, time, version, user, action, changes, event, details } = record;
+  return [id, time, version, user, action, changes, event, details]
+    .map((value = "") => csvCell(typeof value === "string" ? value : jsonText(value)))
     .join(",");
+}
 
 /**
  * Quotes a cell (RFC 4180). A spreadsheet evaluates a cell that starts with one of `=+-@`, so such

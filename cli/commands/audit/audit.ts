@@ -1,6 +1,10 @@
 // `meshctl audit`: prints the config server's audit log.
-import { InvalidArgumentError } from "commander";
-import { type FieldChange, matchesAuditFilter } from "../../../agent/api/operator/audit.ts";
+import { InvalidArgumentError, Option } from "commander";
+import {
+  AUDIT_LOGS,
+  type AuditLogName,
+  type FieldChange,
+} from "../../../agent/api/operator/audit.ts";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { usage } from "../../base/failure.ts";
 import {
@@ -14,13 +18,16 @@ import {
 } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
-import { addAuditExport } from "./audit-export.ts";
+import { addAuditExport } from "./export.ts";
+import { addAuditProve } from "./prove.ts";
+import { addAuditVerify } from "./verify.ts";
 
 /** The server's limit per request. */
 const LIMIT_MAX = 1_000;
 
 interface AuditOptions extends OutputOptions, ServerOptions {
   readonly limit: number;
+  readonly log?: AuditLogName;
   readonly user?: string;
   readonly match?: string;
   readonly since?: string;
@@ -33,6 +40,11 @@ export const addAudit: AddCommand = (program, cli) => {
     .summary("show the audit log, newest entry first")
     .enablePositionalOptions()
     .option("--limit <count>", "maximum number of entries, up to 1000", parseLimit, 50)
+    .addOption(
+      new Option("--log <name>", "show only this log; the default omits certificates").choices(
+        AUDIT_LOGS,
+      ),
+    )
     .option("--user <operator>", "show only this operator's entries")
     .option("--match <text>", "show only entries that contain this text, such as `shop/`")
     .option(
@@ -41,7 +53,7 @@ export const addAudit: AddCommand = (program, cli) => {
     )
     .option("--changes", "show the changed fields below each resource")
     .action((options: AuditOptions) => audit(cli, options));
-  addAuditExport(command, cli);
+  for (const add of [addAuditExport, addAuditVerify, addAuditProve]) add(command, cli);
   withServer(withOutput(command));
   examples(
     command,
@@ -66,18 +78,21 @@ function parseLimit(text: string): number {
 }
 
 async function audit(cli: CommandContext, options: AuditOptions): Promise<void> {
-  const { user, match: text, since } = options;
+  const { log, user, match: text, since } = options;
   const sinceMs = since === undefined ? undefined : parseSince(since, cli.terminal.nowMs());
-  const filter = { user, text, sinceMs };
+  const filter = { log, user, text, sinceMs };
   const response = await clientOf(cli, options).audit(options.limit, filter);
   const { records } = response;
   await print(cli.terminal, options.output, records, () => ({
     columns: ["time", "version", "user", "action"],
-    rows: records.flatMap(({ atMs, version, user, action, changes = [] }) => [
-      [new Date(atMs).toISOString().slice(0, 19), String(version), user, action],
+    rows: records.flatMap(({ time, version, user, action, changes = [] }) => [
+      [time.slice(0, 19), String(version), user, action],
       ...(options.changes === true ? changes.map((one) => ["", "", "", changeText(one)]) : []),
     ]),
-    empty: (user ?? text ?? since) === undefined ? "nothing was changed yet" : "no record matches",
+    empty:
+      (log ?? user ?? text ?? since) === undefined
+        ? "nothing was changed yet"
+        : "no record matches",
   }));
 }
 

@@ -1,0 +1,101 @@
+// Runs one delivery loop for each audit sink, in agents and servers. A failing sink is retried
+// without end, and delays no other sink.
+import type { AuditSinkSpec } from "../../api/telemetry/audit-sinks.ts";
+import type { Clock, Timer, Timers } from "../../base/clock.ts";
+import { codeOf, messageOf } from "../../base/errors.ts";
+import type { Log } from "../../base/log.ts";
+import { type Send, type SinkConfig, type SinkDeps, senderOf } from "./sinks.ts";
+
+/** A batch ends once it passes this size. */
+export const BATCH_CHARS = 4_194_304;
+const INTERVAL_MS = 1_000;
+const RETRY_MAX_MS = 8_000;
+
+export interface DeliveriesDeps extends Pick<SinkDeps, "credentials"> {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+  /** Sends the sink's next batch, if there is one. True: more records are waiting. */
+  deliver(sink: AuditSinkSpec, send: Send): Promise<boolean>;
+}
+
+interface Loop {
+  /** The settings of the next attempt. */
+  sink: AuditSinkSpec;
+  /** The newest settings. Undefined: the sink was removed. */
+  wanted: AuditSinkSpec | undefined;
+  readonly stopper: AbortController;
+  timer?: Timer;
+  running?: Promise<void>;
+  failure?: string | undefined;
+}
+
+export class Deliveries {
+  readonly #config: SinkConfig;
+  readonly #deps: DeliveriesDeps;
+  readonly #loops = new Map<string, Loop>();
+
+  constructor(config: SinkConfig, deps: DeliveriesDeps) {
+    this.#config = config;
+    this.#deps = deps;
+  }
+
+  /** A removed or changed sink gets one more attempt, which includes the record of that change. */
+  update(sinks: readonly AuditSinkSpec[]): void {
+    for (const [name, loop] of this.#loops) loop.wanted = sinks.find((one) => one.name === name);
+    for (const sink of sinks.filter(({ name }) => !this.#loops.has(name))) {
+      const loop = { sink, wanted: sink, stopper: new AbortController() };
+      this.#loops.set(sink.name, loop);
+      this.#schedule(loop, 0);
+    }
+  }
+
+  /** One text for each sink whose last attempt failed. */
+  get failures(): string[] {
+    return [...this.#loops].flatMap(([name, { failure }]) =>
+      failure === undefined ? [] : `cannot deliver audit records to the sink ${name}: ${failure}`,
+    );
+  }
+
+  /** Ends all transfers. Their records stay in the buffer. update() starts the loops again. */
+  async stop(): Promise<void> {
+    const loops = [...this.#loops.values()];
+    this.#loops.clear();
+    for (const { timer, stopper } of loops) {
+      timer?.cancel();
+      stopper.abort();
+    }
+    await Promise.all(loops.map(({ running }) => running));
+  }
+
+  #schedule(loop: Loop, delayMs: number): void {
+    loop.timer = this.#deps.timers.after(delayMs, () => {
+      loop.running = this.#attempt(loop, delayMs);
+    });
+  }
+
+  async #attempt(loop: Loop, lastDelayMs: number): Promise<void> {
+    const { log, credentials } = this.#deps;
+    const { sink, wanted } = loop;
+    const { signal } = loop.stopper;
+    let delayMs = INTERVAL_MS;
+    try {
+      const send = senderOf(sink, this.#config, { credentials, signal });
+      if (await this.#deps.deliver(sink, send)) delayMs = 0;
+      if (loop.failure !== undefined)
+        log.info("delivering audit records again", { sink: sink.name });
+      loop.failure = undefined;
+    } catch (cause) {
+      const reason = messageOf(cause) || (codeOf(cause) ?? "failed");
+      if (loop.failure === undefined && !signal.aborted)
+        log.warn("cannot deliver audit records; buffering them", { sink: sink.name, reason });
+      loop.failure = reason;
+      if (wanted === sink) delayMs = Math.min(RETRY_MAX_MS, lastDelayMs + INTERVAL_MS);
+    }
+    if (signal.aborted) return;
+    loop.sink = wanted ?? sink;
+    if (wanted === undefined && loop.wanted === undefined && delayMs > 0)
+      this.#loops.delete(sink.name);
+    else this.#schedule(loop, delayMs);
+  }
+}

@@ -1,0 +1,100 @@
+// Receives the data threads' audit records on the main thread, and gives each one its id. They go
+// to the MeshConfig's sinks, or else to standard output. An agent without sinks loads no export code.
+import type { AgentWarning } from "../../api/session/admin.ts";
+import type { CallExport, CallExportDeps } from "../../audit/export/call-export.ts";
+import { Serial } from "../../base/serial.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import type { Subsystem } from "../state/subsystem.ts";
+
+/** A frozen disk must not keep the process alive. The next process records the loss. */
+const CLOSE_WITHIN_MS = 3_000;
+
+interface AgentAuditConfig {
+  readonly stateDir: string;
+  readonly logDir: string;
+}
+
+interface AgentAuditDeps extends Omit<CallExportDeps, "credentials"> {
+  /** Each line ends in a line feed. */
+  writeStdout(lines: string): void;
+}
+
+export class AgentAudit implements Subsystem {
+  /** The host's certificate, for sinks with mutual TLS. */
+  credentials: ReturnType<CallExportDeps["credentials"]>;
+  readonly #config: AgentAuditConfig;
+  readonly #deps: AgentAuditDeps;
+  /** Orders settings and records while the export's code loads. */
+  readonly #serial = new Serial();
+  #export: CallExport | undefined;
+  #settings: Snapshot["audit"];
+  #source = "";
+  #isServing = true;
+  #idPrefix: string | undefined;
+  #count = 0;
+
+  constructor(config: AgentAuditConfig, deps: AgentAuditDeps) {
+    this.#config = config;
+    this.#deps = deps;
+  }
+
+  apply({ audit, host }: Snapshot): void {
+    this.#source = `host/${host.name}`;
+    if (JSON.stringify(audit) === JSON.stringify(this.#settings)) return;
+    this.#settings = audit;
+    this.#update(this.#isServing);
+  }
+
+  pause(): void {
+    this.#update(false);
+  }
+
+  resume(): void {
+    this.#update(true);
+  }
+
+  warnings(): AgentWarning[] {
+    return (this.#export?.failures ?? []).map((message) => ({
+      code: "audit_sink_failed",
+      message,
+      hint: "check that collector; the agent buffers the records on disk, and retries by itself",
+    }));
+  }
+
+  /** `text` has records without `id` and `source`, each with a line feed. */
+  write(owner: string, text: string): void {
+    this.#idPrefix ??= `call/${crypto.randomUUID()}/`;
+    const lines = text
+      .slice(0, -1)
+      .split("\n")
+      .map(
+        (line) =>
+          `{"id":"${this.#idPrefix}${this.#count++}","source":"${this.#source}",${line.slice(1)}`,
+      );
+    if (this.#settings === undefined) this.#deps.writeStdout(`${lines.join("\n")}\n`);
+    else this.#serial.enqueue(() => this.#export?.add(owner, lines));
+  }
+
+  /** Call it after the last request, before the process exits. */
+  async close(): Promise<void> {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const timeout = this.#deps.timers.after(CLOSE_WITHIN_MS, resolve);
+    await Promise.race([this.#serial.run(() => this.#export?.close()), promise]);
+    timeout.cancel();
+  }
+
+  #update(isServing: boolean): void {
+    this.#isServing = isServing;
+    const settings = this.#settings;
+    this.#serial.enqueue(async () => {
+      if (settings !== undefined && this.#export === undefined) {
+        const { CallExport } = await import("../../audit/export/call-export.ts");
+        this.#export = new CallExport(
+          { ...this.#config, source: this.#source },
+          { ...this.#deps, credentials: () => this.credentials },
+        );
+      }
+      this.#export?.update(settings, isServing);
+    });
+  }
+}

@@ -1,0 +1,84 @@
+// Implements `meshctl audit prove`: prints a proof of RFC 9162 2.1, which other tools can verify
+// without the other records.
+import { Argument, InvalidArgumentError, Option } from "commander";
+import { AUDIT_LOGS, type AuditLogName } from "../../../agent/api/operator/audit.ts";
+import { openCheckpoint } from "../../../agent/audit/checkpoint.ts";
+import { consistencyProof, inclusionProof } from "../../../agent/audit/tree.ts";
+import { downloadLog, verifyLog } from "../../../agent/audit/verify.ts";
+import { CommandFailure, usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  type CommandContext,
+  clientOf,
+  type ServerOptions,
+  withServer,
+} from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
+import { jsonText } from "../../output/output.ts";
+
+interface ProveOptions extends ServerOptions {
+  readonly index?: number;
+  readonly size?: number;
+}
+
+export const addAuditProve: AddCommand = (audit, cli) => {
+  const command = audit
+    .command("prove")
+    .summary("print an inclusion or consistency proof")
+    .description(
+      "Prints JSON with the current checkpoint, its key, and the hashes of an RFC 9162 proof.",
+    )
+    .addArgument(new Argument("<log>", "name of the log").choices(AUDIT_LOGS))
+    .option("--index <index>", "prove that the log includes this record", parseCount)
+    .addOption(
+      new Option("--size <count>", "prove that the log extends its checkpoint of this size")
+        .argParser(parseCount)
+        .conflicts("index"),
+    )
+    .action((log: AuditLogName, options: ProveOptions) =>
+      prove(cli, log, { ...audit.opts<ServerOptions>(), ...options }),
+    );
+  examples(
+    withServer(command),
+    "meshctl audit prove operators --index 41",
+    "meshctl audit prove operators --size 30",
+  );
+};
+
+function parseCount(text: string): number {
+  if (/^\d{1,15}$/.test(text)) return Number(text);
+  throw new InvalidArgumentError("Expected a whole number.");
+}
+
+async function prove(cli: CommandContext, log: AuditLogName, options: ProveOptions): Promise<void> {
+  const { index, size } = options;
+  const at = index ?? size;
+  if (at === undefined) throw usage("pass --index or --size");
+  const client = clientOf(cli, options);
+  const invalid = (problem: string) =>
+    new CommandFailure(`the log ${log} is invalid: ${problem}`, "run `meshctl audit verify`");
+  const checkpoint = (await client.auditCheckpoints())
+    .map(openCheckpoint)
+    .find((one) => one?.log === log);
+  if (checkpoint === undefined) throw invalid("its checkpoint is not signed");
+  const downloaded = await downloadLog(client, log);
+  if (!downloaded.ok) throw invalid(downloaded.error);
+  const problem = verifyLog(downloaded.value, checkpoint, { checkpoints: [], leaves: new Map() });
+  if (problem !== undefined) throw invalid(problem);
+  const { before, leaves } = downloaded.value;
+  const { note, key, tree: signed } = checkpoint;
+  if (at < before.size || at > signed.size || index === signed.size || size === 0)
+    throw new CommandFailure(
+      `no proof exists for ${at}: the log ${log} has ${signed.size} records, and retains them from index ${before.size}`,
+    );
+  const tree = { before, leaves: leaves.slice(0, signed.size - before.size) };
+  const proved =
+    index === undefined
+      ? { size, proof: consistencyProof(tree, at) }
+      : {
+          index,
+          record: (await client.auditPage(log, at)).lines[0],
+          proof: inclusionProof(tree, at),
+        };
+  cli.terminal.out(jsonText({ note, key, ...proved }));
+}
