@@ -31,7 +31,7 @@ async function hopWith(
   respond?: Responder,
   changes: Partial<PluginConfig> = {},
 ) {
-  const hop = new Hop(respond, { way, accessLog: "json" });
+  const hop = new Hop(respond, { way, accessLog: "on" });
   const source = `function envoy_on_request(handle) ${onRequest} end
     function envoy_on_response(handle) ${onResponse} end`;
   const plugins = [pluginConfig("script", { code: { is: "lua", source }, ...changes })];
