@@ -16,13 +16,6 @@ export interface Field {
 
 export type Section = "request" | "response" | "trailers";
 
-export interface HeaderRules {
-  /** Further names that only the agent may write, such as those of JWT claims. See foldName(). */
-  readonly reserved: readonly string[];
-  /** Called for each rejected change. The name can hold any bytes. */
-  onRejected(name: string): void;
-}
-
 /** The agent frames each message itself, and handles the hop. */
 const HOP_BY_HOP = new Set([
   "connection",
@@ -34,7 +27,6 @@ const HOP_BY_HOP = new Set([
   "expect",
 ]);
 const IDENTITY = /^x-(?:forwarded-client-cert$|forwarded-for$|ironmesh-)/;
-const PLAIN_NAME = /^[a-z0-9-]+$/;
 const NAME = /^[a-z0-9!#$%&'*+.^_`|~-]+$/;
 const VALUE = /^[\t\x20-\x7e\x80-\xff]*$/;
 /** The fields that a message has at most once, with the forms of their values. */
@@ -64,16 +56,22 @@ export class MessageHeaders implements HeaderMap {
   fields: readonly Field[];
   /** The names that were removed or replaced, also if the message had no such field. */
   removed = NO_TEXTS;
+  /**
+   * True after an invalid or oversized change. The message must then fail, because it may still have
+   * the client's value that the plug-in meant to replace.
+   */
+  isInvalid = false;
   readonly #section: Section;
-  readonly #rules: HeaderRules;
+  readonly #reserved: readonly string[];
   /** The size of the fields that plug-ins have written. */
   #addedBytes = 0;
 
-  constructor(section: Section, fields: readonly Field[], rules: HeaderRules) {
+  /** `reserved` has further names that only the agent may write, in the form of foldName(). */
+  constructor(section: Section, fields: readonly Field[], reserved = NO_TEXTS) {
     this.#section = section;
     this.received = fields;
     this.fields = fields;
-    this.#rules = rules;
+    this.#reserved = reserved;
   }
 
   get size(): number {
@@ -100,16 +98,18 @@ export class MessageHeaders implements HeaderMap {
   add(given: string, value: string): boolean {
     const name = this.#resolve(given);
     if (SINGLE[this.#section].has(name)) return this.set(name, value);
-    if (!this.#isWritable(name) || !this.#accepts(name, value)) return this.#reject(name);
+    if (!this.#isWritable(name)) return false;
+    if (!this.#accepts(name, value)) return this.#invalidate();
     this.#append(name, value);
     return true;
   }
 
   set(given: string, value: string): boolean {
     const name = this.#resolve(given);
-    const isValid = SINGLE[this.#section].get(name)?.test(value) ?? this.#isWritable(name);
-    if (!isValid || !this.#accepts(name, value) || !this.#noteRemoved(name))
-      return this.#reject(name);
+    const form = SINGLE[this.#section].get(name);
+    if (form === undefined && !this.#isWritable(name)) return false;
+    if (form?.test(value) === false || !this.#accepts(name, value) || !this.#noteRemoved(name))
+      return this.#invalidate();
     if (name.startsWith(":")) {
       const field = { name, value, spelling: undefined };
       this.fields = this.fields.map((one) => (one.name === name ? field : one));
@@ -122,7 +122,8 @@ export class MessageHeaders implements HeaderMap {
 
   remove(given: string): boolean {
     const name = this.#resolve(given);
-    if (!this.#isWritable(name) || !this.#noteRemoved(name)) return this.#reject(name);
+    if (!this.#isWritable(name)) return false;
+    if (!this.#noteRemoved(name)) return this.#invalidate();
     this.#drop(name);
     return true;
   }
@@ -133,13 +134,10 @@ export class MessageHeaders implements HeaderMap {
   }
 
   #isWritable(name: string): boolean {
-    const isPlain = PLAIN_NAME.test(name);
-    if (!isPlain && !NAME.test(name)) return false;
-    const folded = isPlain ? name : foldName(name);
-    if (HOP_BY_HOP.has(folded) || IDENTITY.test(folded)) return false;
-    if (!isPlain && folded === "content-length") return false;
+    const folded = writableNames.get(name) ?? checkName(name);
+    if (folded === undefined) return false;
     if (this.#section === "trailers") return mayBeTrailer(bytesOf(name), 0, name.length);
-    return this.#section === "response" || !this.#rules.reserved.includes(folded);
+    return this.#section === "response" || !this.#reserved.includes(folded);
   }
 
   #accepts(name: string, value: string): boolean {
@@ -160,9 +158,7 @@ export class MessageHeaders implements HeaderMap {
 
   #append(name: string, value: string): void {
     this.#addedBytes += name.length + value.length;
-    const fields = this.fields.slice();
-    fields.push({ name, value, spelling: undefined });
-    this.fields = fields;
+    this.fields = [...this.fields, { name, value, spelling: undefined }];
   }
 
   #drop(name: string): void {
@@ -172,10 +168,25 @@ export class MessageHeaders implements HeaderMap {
     this.fields = this.fields.filter((one) => one.name !== name);
   }
 
-  #reject(name: string): false {
-    this.#rules.onRejected(name);
+  #invalidate(): false {
+    this.isInvalid = true;
     return false;
   }
+}
+
+const CACHED_NAMES_MAX = 256;
+const CACHED_NAME_CHARS_MAX = 64;
+/** The results of checkName(), because a plug-in writes the same names in each request. */
+const writableNames = new Map<string, string>();
+
+/** Returns the folded name, or undefined if no plug-in may write it. */
+function checkName(name: string): string | undefined {
+  const folded = foldName(name);
+  if (!NAME.test(name) || HOP_BY_HOP.has(folded) || IDENTITY.test(folded)) return undefined;
+  if (folded === "content-length" && name !== folded) return undefined;
+  if (writableNames.size >= CACHED_NAMES_MAX) writableNames.clear();
+  if (name.length <= CACHED_NAME_CHARS_MAX) writableNames.set(name, folded);
+  return folded;
 }
 
 /** The view of a plug-in that has passed the headers on. */

@@ -30,7 +30,7 @@ export type Interruption = { readonly by: PluginConfig } & (
   | { readonly is: "reply"; readonly reply: PluginReply }
   | { readonly is: "failure"; readonly failure: PluginFailure }
   | { readonly is: "too_large"; readonly direction: Direction }
-  | { readonly is: "reset" }
+  | { readonly is: "reset" | "invalid_header" }
 );
 
 /** The parts of a message that have arrived at a stage, or have left the last one. */
@@ -111,13 +111,29 @@ export class Stage implements StreamHost {
     const flow = this.flowOf(message.direction);
     if (!flow.hasHead) return;
     while (this.#owner.interruption === undefined && flow.action !== "wait") {
-      if (flow.action === "continue" && flow.delivered !== "nothing") pass(flow, next);
+      if (flow.action === "continue" && !this.#pass(flow, message, next)) return;
       const action = this.#deliver(flow, message);
       if (action === undefined) return;
       flow.action = this.#hasFailed ? "continue" : action;
       if (flow.action === "continue" && !flow.isBypassed)
         flow.isBypassed = this.#stream?.wants(message.direction) !== true;
     }
+  }
+
+  /** Returns false if the plug-in has made the message invalid. */
+  #pass(flow: Flow, { headers, trailers }: Message, next: Input): boolean {
+    if (flow.delivered === "nothing") return true;
+    const isInvalid = headers?.isInvalid === true || trailers?.isInvalid === true;
+    if (isInvalid && flow.passed !== flow.delivered) {
+      this.#owner.interrupt({ is: "invalid_header", by: this.config });
+      return false;
+    }
+    flow.passed = flow.delivered;
+    next.hasHead = true;
+    next.body = joinBodies(next.body, flow.held);
+    next.isEnded = flow.delivered === "end";
+    flow.held = undefined;
+    return true;
   }
 
   /** Delivers the next part. Returns undefined if there is none. */
@@ -235,12 +251,4 @@ export class Stage implements StreamHost {
   property(name: string): PropertyValue | undefined {
     return this.#owner.property(name);
   }
-}
-
-function pass(flow: Flow, next: Input): void {
-  flow.passed = flow.delivered;
-  next.hasHead = true;
-  next.body = joinBodies(next.body, flow.held);
-  next.isEnded = flow.delivered === "end";
-  flow.held = undefined;
 }

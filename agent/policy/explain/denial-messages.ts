@@ -331,7 +331,7 @@ const PLUGIN_MESSAGES = new Map<string, DenialMessage>(
     },
     plugin_invalid_message: {
       reason: "produced an invalid request or response",
-      hint: "a plug-in that changes a body's length must remove content-length first; a 101 cannot be paused",
+      hint: "the agent's log names an invalid header; to resize a streamed body, remove content-length first",
     },
     plugin_request_too_large: {
       reason: "needs the whole request body, which is too large",

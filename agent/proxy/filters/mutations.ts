@@ -22,8 +22,11 @@ export function mutateHead(head: RequestHead, mutation: RequestMutation): boolea
   return replaceQuery(head, bytesOf(editQuery(query, mutation.query)));
 }
 
+const SPACE = 32;
 export const withoutBlanks = (value: string): string =>
-  value.replace(/^[ \t]+|(?<![ \t])[ \t]+$/g, "");
+  value.charCodeAt(0) > SPACE && value.charCodeAt(value.length - 1) > SPACE
+    ? value
+    : value.replace(/^[ \t]+|(?<![ \t])[ \t]+$/g, "");
 
 const replacedBy = ({ set = [], remove = [] }: HeaderMutation): string[] => [
   ...remove,

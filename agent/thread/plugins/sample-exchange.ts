@@ -3,12 +3,7 @@ import type { Sample, SampleResponse, SampleResult } from "../../api/extensions/
 import { toByteString } from "../../base/bytes.ts";
 import { Waiters } from "../../os/sys/waiters.ts";
 import { BodyBuffer } from "../../plugin/http/body-buffer.ts";
-import {
-  type Field,
-  type HeaderRules,
-  MessageHeaders,
-  receivedField,
-} from "../../plugin/http/message-headers.ts";
+import { type Field, MessageHeaders, receivedField } from "../../plugin/http/message-headers.ts";
 import { Pipeline } from "../../plugin/http/pipeline.ts";
 import type { LoadedPlugin, Message } from "../../plugin/http/stage.ts";
 import type { HttpMessage } from "../../plugin/plugin.ts";
@@ -20,8 +15,6 @@ import { textOf } from "../../proxy/filters/plugins/wire.ts";
 /** Samples' calls complete at once, so only a plug-in that waits for a tick needs any time. */
 const PAUSE_MS_MAX = 3_000;
 const SHOWN_BYTES_MAX = 2_048;
-/** The sandbox logs rejected changes. */
-const RULES: HeaderRules = { reserved: [], onRejected() {} };
 const NO_MESSAGE: HttpMessage = { headers: [], body: new Uint8Array(0), trailers: [] };
 
 const fieldsOf = (written: SampleResponse["headers"] = {}): HeaderField[] =>
@@ -97,11 +90,11 @@ export class SampleExchange {
     const pipeline = this.#pipeline;
     const received = (fields: readonly HeaderField[]): Field[] =>
       fields.map((one) => receivedField(...one));
-    pipeline.addHeaders(message, new MessageHeaders(message.direction, received(headers), RULES));
+    pipeline.addHeaders(message, new MessageHeaders(message.direction, received(headers)));
     if (body.length > 0) pipeline.addBody(message, new BodyBuffer(Uint8Array.from(body)));
     pipeline.end(
       message,
-      trailers.length === 0 ? undefined : new MessageHeaders("trailers", received(trailers), RULES),
+      trailers.length === 0 ? undefined : new MessageHeaders("trailers", received(trailers)),
     );
     const isDone = (): boolean => {
       pipeline.advance();
@@ -133,7 +126,7 @@ export class SampleExchange {
       details,
       body: text,
       bytes: body = Buffer.from(text),
-    } = replyFor(interruption, RULES);
+    } = replyFor(interruption);
     if (details !== "plugin_response")
       this.failures.push(
         `${by}: ${interruption.is === "failure" ? interruption.failure.message : details}`,

@@ -1,9 +1,11 @@
 // The HTTP calls of one plug-in. They reach only mesh services that the workload can see, under the
 // workload's identity. As in Envoy, they go straight to the cluster, and pass no route or plug-in.
+
 import { concat } from "../../../base/bytes.ts";
 import { EDIT_HEADROOM, type Stream } from "../../../base/net/net.ts";
 import { type Field, MessageHeaders, receivedField } from "../../../plugin/http/message-headers.ts";
 import type { HttpCall, HttpMessage, PluginHost } from "../../../plugin/plugin.ts";
+import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
 import type { PluginConfig } from "../../../policy/plugins.ts";
 import type { HeaderField } from "../../../policy/routing.ts";
 import { readReply } from "../../../protocol/ext-authz/reply.ts";
@@ -11,15 +13,7 @@ import type { ClientView } from "../../context/mesh-view.ts";
 import { connectorToProvider } from "../../context/provider-calls.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
 import { ProviderCall } from "../ext-authz/call.ts";
-import {
-  headText,
-  isFraming,
-  isPseudo,
-  latin1Bytes,
-  lineOf,
-  parseLines,
-  readFields,
-} from "./wire.ts";
+import { headText, isFraming, isPseudo, lineOf, parseLines, readFields } from "./wire.ts";
 
 /** For each plug-in and thread. */
 const CALLS_MAX = 1_024;
@@ -27,7 +21,8 @@ const SENT_BYTES_MAX = 16_777_216;
 const TIMEOUT_MS_MAX = 30_000;
 const ISTIO_CLUSTER = /^outbound\|(\d{1,5})\|\|([^|]+)$/;
 const PSEUDO = [":method", ":path", ":authority"];
-const SILENT = { reserved: [], onRejected() {} };
+
+type Target = PluginConfig["clusters"][string];
 
 export interface HttpCallDeps {
   readonly proxy: ProxyContext;
@@ -51,8 +46,8 @@ export class HttpCalls {
     call: HttpCall,
     done: (response: HttpMessage | undefined) => void,
   ): ReturnType<PluginHost["httpCall"]> {
-    const { cluster } = call;
-    if (this.#resolve(cluster) === undefined) return "unknown_cluster";
+    const target = this.#targetOf(call.cluster);
+    if (target === undefined) return "unknown_cluster";
     if (this.#calls >= CALLS_MAX || this.#bytes >= SENT_BYTES_MAX) return "too_many_calls";
     const bytes = encodeCall(call);
     if (bytes === undefined) return "invalid_request";
@@ -73,7 +68,7 @@ export class HttpCalls {
     // The thread's head still belongs to the request that the plug-in is handling. A call that is
     // cancelled meanwhile is not sent.
     http2.soon(() => {
-      const serve = (one: Stream): void => this.#connect(one, cluster, timeoutMs);
+      const serve = (one: Stream): void => this.#connect(one, target, timeoutMs);
       if (isOpen) stream.send(serve, bytes, 0, bytes.length - EDIT_HEADROOM);
     });
     return () => {
@@ -87,30 +82,24 @@ export class HttpCalls {
     this.#bytes += calls * length;
   }
 
-  #resolve(cluster: string) {
+  #targetOf(cluster: string): Target | undefined {
     const { clusters } = this.#config;
-    const [, port, host = ""] = ISTIO_CLUSTER.exec(cluster) ?? [];
-    const named = Object.hasOwn(clusters, cluster) ? clusters[cluster] : undefined;
-    const target = named ?? { host, port: Number(port) };
-    const client = this.#deps.client();
-    const at = client?.mesh.tables.serviceByHost(target.host, target.port);
-    return client === undefined || at === undefined || client.isHidden(at)
-      ? undefined
-      : { client, target };
+    if (Object.hasOwn(clusters, cluster)) return clusters[cluster];
+    const [, port, host] = ISTIO_CLUSTER.exec(cluster) ?? [];
+    return host === undefined ? undefined : { host, port: Number(port) };
   }
 
-  #connect(stream: Stream, cluster: string, timeoutMs: number): void {
-    const found = this.#resolve(cluster);
-    const own = { name: this.#config.name, form: "http" };
+  /**
+   * A missing or hidden service fails the call, and is no unknown cluster. That would be a script
+   * error, after which the request continues unchecked.
+   */
+  #connect(stream: Stream, target: Target, timeoutMs: number): void {
+    const client = this.#deps.client();
+    const at = client?.mesh.tables.serviceByHost(target.host, target.port);
+    const isVisible = client !== undefined && at !== undefined && !client.isHidden(at);
+    const provider = { ...target, name: this.#config.name, form: "http" };
     const serve =
-      found &&
-      connectorToProvider(
-        this.#deps.proxy,
-        found.client,
-        { ...own, ...found.target },
-        undefined,
-        timeoutMs,
-      );
+      isVisible && connectorToProvider(this.#deps.proxy, client, provider, undefined, timeoutMs);
     if (typeof serve === "function") serve(stream);
     else stream.reset();
   }
@@ -136,7 +125,6 @@ function encodeCall({ headers, body, trailers }: HttpCall): Uint8Array | undefin
   const valid = new MessageHeaders(
     "request",
     PSEUDO.map((name) => receivedField(name, "")),
-    SILENT,
   );
   for (const [name, value] of headers) valid.add(name.toLowerCase(), value);
   const [method, path, host] = PSEUDO.map((name) => valid.values(name)[0]);
@@ -145,9 +133,9 @@ function encodeCall({ headers, body, trailers }: HttpCall): Uint8Array | undefin
   const head = `${method} ${path} HTTP/1.1\r\nhost: ${host}\r\nconnection: close\r\n${lines.join("")}`;
   const [before, after] = framingAround(body.length, trailers, method);
   return concat([
-    latin1Bytes(head + before),
+    fromBinaryString(head + before),
     body,
-    latin1Bytes(after),
+    fromBinaryString(after),
     new Uint8Array(EDIT_HEADROOM),
   ]);
 }
@@ -161,7 +149,7 @@ function framingAround(
     const isBodiless = length === 0 && (method === "GET" || method === "HEAD");
     return [isBodiless ? "\r\n" : `content-length: ${length}\r\n\r\n`, ""];
   }
-  const valid = new MessageHeaders("trailers", [], SILENT);
+  const valid = new MessageHeaders("trailers", []);
   for (const [name, value] of trailers) valid.add(name.toLowerCase(), value);
   const [size, end] = length === 0 ? ["", ""] : [`${length.toString(16)}\r\n`, "\r\n"];
   return [

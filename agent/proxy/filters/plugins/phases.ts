@@ -44,7 +44,7 @@ function runPlugins(
   let headers = exchange.phases[phase];
   if (headers === undefined) {
     const own = "inbound" in request ? writtenFields(request) : NO_FIELDS;
-    headers = new MessageHeaders("request", readRequest(head, own), chain);
+    headers = new MessageHeaders("request", readRequest(head, own), chain.reserved);
     exchange.phases[phase] = headers;
     exchange.user = request.view.user;
     pipeline.addHeaders(pipeline.request, headers);

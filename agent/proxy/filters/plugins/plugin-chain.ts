@@ -1,7 +1,8 @@
 // The plug-ins of one listener under one snapshot, and the state that their requests share.
-import type { HeaderRules } from "../../../plugin/http/message-headers.ts";
+
 import { foldName } from "../../../plugin/http/message-headers.ts";
 import type { LoadedPlugin } from "../../../plugin/http/stage.ts";
+import type { PluginFailure } from "../../../plugin/plugin.ts";
 import type { LocalWorkload } from "../../../policy/local-workload.ts";
 import type { PluginConfig, PluginPhase } from "../../../policy/plugins.ts";
 import type { FilterRequest, OutboundRequest } from "../../context/http-filter.ts";
@@ -18,13 +19,12 @@ export const PHASES: readonly PluginPhase[] = ["authn", "authz", "stats", "route
 export const STATS = PHASES.indexOf("stats");
 
 const WARNING_INTERVAL_MS = 60_000;
-const NAME_CHARS_MAX = 64;
 
 const scratchOf = perThread(
   ({ context }) => new ResponseScratch(context.responseHead.dropped.length),
 );
 
-export class PluginChain implements HeaderRules {
+export class PluginChain {
   readonly proxy: ProxyContext;
   /** In request order. */
   readonly plugins: readonly (LoadedPlugin & { readonly plugin: SharedPlugin })[];
@@ -34,10 +34,10 @@ export class PluginChain implements HeaderRules {
   readonly names: string;
   /** The workload's. */
   readonly namespace: string;
+  /** The headers of JWT claims. */
   readonly reserved: readonly string[];
   readonly scratch: ResponseScratch;
-  /** By message. */
-  readonly #warnedMs = new Map<string, number>();
+  #warnedMs = Number.NEGATIVE_INFINITY;
 
   constructor(plugins: PluginChain["plugins"], workload: LocalWorkload, proxy: ProxyContext) {
     this.proxy = proxy;
@@ -60,21 +60,12 @@ export class PluginChain implements HeaderRules {
     for (let i = 0; i < this.plugins.length; i++) this.plugins[i]?.plugin.release();
   }
 
-  onRejected(name: string): void {
-    const header = name.slice(0, NAME_CHARS_MAX).replace(/[^\x21-\x7e]/g, "?");
-    this.warn(
-      "ignored a plug-in's change of a header: it is reserved, invalid or too large",
-      undefined,
-      header,
-    );
-  }
-
-  /** Logs each message at most once a minute. */
-  warn(message: string, by: PluginConfig | undefined, header?: string): void {
+  /** Logs at most once a minute. */
+  onTimeout({ name: plugin }: PluginConfig, { reason, message }: PluginFailure): void {
     const { context, deps } = this.proxy;
-    const lastMs = this.#warnedMs.get(message);
-    if (lastMs !== undefined && context.recentMs - lastMs < WARNING_INTERVAL_MS) return;
-    this.#warnedMs.set(message, context.recentMs);
-    deps.log.warn(message, { plugin: by?.name ?? this.names, header });
+    deps.metrics.counter("ironmesh_plugin_failures_total", { plugin, reason }).add();
+    if (context.recentMs - this.#warnedMs < WARNING_INTERVAL_MS) return;
+    this.#warnedMs = context.recentMs;
+    deps.log.warn("plug-in failed", { plugin, reason, error: message });
   }
 }

@@ -76,7 +76,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     this.#clientKey = request.clientKey;
     this.#isHead = head.isHead;
     if (head.bodyKind === "none" || head.contentLength === 0) pipeline.end(pipeline.request);
-    else this.decoder = new BodyDecoder(head, pipeline, pipeline.request, chain);
+    else this.decoder = new BodyDecoder(head, pipeline, pipeline.request);
   }
 
   /** Call it before the connection delivers the body from its start. */
@@ -111,15 +111,14 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   onDue(): void {
     const { pipeline } = this;
     const stage = pipeline.waitingStage("request") ?? pipeline.waitingStage("response");
-    if (stage !== undefined)
-      this.chain.warn(`a plug-in timed out: ${TIMEOUT.message}`, stage.config);
+    if (stage !== undefined) this.chain.onTimeout(stage.config, TIMEOUT);
     stage?.fail(TIMEOUT);
   }
 
   /** Returns the reply if a plug-in has stopped the request or its response. */
   takeInterruption(): LocalReply | undefined {
     const { interruption } = this.pipeline;
-    return interruption && this.attribute(replyFor(interruption, this.chain), interruption.by);
+    return interruption && this.attribute(replyFor(interruption), interruption.by);
   }
 
   /** Names the plug-in in the access log, the metrics and `meshctl explain`. */
@@ -190,7 +189,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   }
 
   onResponseHead(head: ResponseHead, plan: FieldPlan | undefined): void {
-    this.#response = new FilteredResponse(this.pipeline, head, plan, this.chain);
+    this.#response = new FilteredResponse(this.pipeline, head, plan);
   }
 
   onResponseBody(bytes: Uint8Array, start: number, end: number): void {
@@ -212,7 +211,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     this.exchange = exchange;
     this.#encoder = undefined;
     this.pipeline.stopRequest();
-    this.#response = new FilteredResponse(this.pipeline, scratch.head, undefined, this.chain);
+    this.#response = new FilteredResponse(this.pipeline, scratch.head, undefined);
     this.#response.isDenial = reply.decision !== undefined;
     this.onResponseBody(bytes, headEnd, bytes.length);
     this.onResponseEnd();

@@ -1,7 +1,7 @@
 // Builds the local reply for a request that a plug-in has stopped. Its details name the plug-in.
 import { unreachable } from "../../../base/assert.ts";
 import { readText } from "../../../base/bytes.ts";
-import { type HeaderRules, MessageHeaders } from "../../../plugin/http/message-headers.ts";
+import { MessageHeaders } from "../../../plugin/http/message-headers.ts";
 import type { Interruption } from "../../../plugin/http/stage.ts";
 import type { PluginReply } from "../../../plugin/plugin.ts";
 import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
@@ -11,12 +11,14 @@ import { textOf } from "./wire.ts";
 /** A gRPC client gets the start of the body as its status message. */
 const MESSAGE_BYTES_MAX = 4_096;
 
-export function replyFor(interruption: Interruption, rules: HeaderRules): LocalReply {
+export function replyFor(interruption: Interruption): LocalReply {
   switch (interruption.is) {
     case "reply":
-      return ownReply(interruption.reply, rules);
+      return ownReply(interruption.reply);
     case "failure":
       return localReply(FAILURES.plugin_failed);
+    case "invalid_header":
+      return localReply(FAILURES.plugin_invalid_message);
     case "reset":
       return localReply(FAILURES.plugin_reset);
     case "too_large":
@@ -26,13 +28,10 @@ export function replyFor(interruption: Interruption, rules: HeaderRules): LocalR
   }
 }
 
-function ownReply(
-  { status, headers, body, grpcStatus }: PluginReply,
-  rules: HeaderRules,
-): LocalReply {
+function ownReply({ status, headers, body, grpcStatus }: PluginReply): LocalReply {
   if (!Number.isInteger(status) || status < 200 || status > 599)
     return localReply(FAILURES.plugin_invalid_message);
-  const valid = new MessageHeaders("response", [], rules);
+  const valid = new MessageHeaders("response", []);
   for (const [name, value] of headers) valid.add(name.toLowerCase(), value);
   valid.remove("content-length");
   const fields = valid.fields.map(({ name, value }) => [name, textOf(value)] as const);

@@ -1,4 +1,5 @@
 // Shows a request's head to plug-ins, and applies their changes to it.
+
 import { toByteString } from "../../../base/bytes.ts";
 import {
   type Field,
@@ -6,6 +7,7 @@ import {
   receivedField,
 } from "../../../plugin/http/message-headers.ts";
 import type { Message } from "../../../plugin/http/stage.ts";
+import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
 import type { EndUser } from "../../../policy/end-user.ts";
 import type { HeaderField } from "../../../policy/routing.ts";
 import type { Framing } from "../../../protocol/http1/body.ts";
@@ -16,13 +18,12 @@ import { readRequestHead } from "../../../protocol/http1/read-request.ts";
 import type { ChainRequest } from "../../context/http-filter.ts";
 import { type StoredView, viewOf } from "../../http/request/head-view.ts";
 import { FAILURES, type Failure } from "../../upstream/failure.ts";
-import { withoutBlanks } from "../mutations.ts";
 import {
+  addedLines,
   framingLine,
   framingOf,
   headText,
   isPseudo,
-  latin1Bytes,
   readFields,
   textOf,
 } from "./wire.ts";
@@ -62,13 +63,7 @@ export function applyChanges(
   if (changesLine(headers) && !replaceLine(head, headers, normalization))
     return FAILURES.plugin_invalid_message;
   if (removed.length > 0) request.mutate({ remove: removed });
-  let lines = "";
-  for (let i = 0; i < fields.length; i++) {
-    const field = fields[i] as Field;
-    if (field.spelling === undefined && !isPseudo(field))
-      lines += `${field.name}: ${withoutBlanks(field.value)}\r\n`;
-  }
-  return appendFields(head, latin1Bytes(lines)) ? undefined : FAILURES.head_too_long;
+  return appendFields(head, addedLines(headers)) ? undefined : FAILURES.head_too_long;
 }
 
 const LINE_LIMITS = { ...HEAD_LIMITS, headBytesMax: HEAD_LIMITS.headBytesMax + ADDED_BYTES_MAX };
@@ -83,7 +78,7 @@ function replaceLine(
     (one) => headers.values(one)[0],
   );
   const rest = host === "" ? "HTTP/1.0" : `HTTP/1.1\r\nhost: ${host}`;
-  const bytes = latin1Bytes(`${method} ${path} ${rest}\r\n\r\n`);
+  const bytes = fromBinaryString(`${method} ${path} ${rest}\r\n\r\n`);
   const line = new RequestHead(1);
   if (readRequestHead(line, bytes, 0, bytes.length, LINE_LIMITS) < 0) return false;
   return normalizeTarget(line, normalization) >= 0 && replaceRequestLine(head, line);
@@ -106,7 +101,7 @@ export function frameRequest(head: RequestHead, message: Message): Framing | und
   head.bodyKind = bodyKind;
   head.contentLength = contentLength;
   head.isChunked = bodyKind === "chunked";
-  return appendFields(head, latin1Bytes(framingLine(framing))) ? framing : undefined;
+  return appendFields(head, fromBinaryString(framingLine(framing))) ? framing : undefined;
 }
 
 /** Returns a request with these fields, as policies see it. */

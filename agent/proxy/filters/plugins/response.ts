@@ -1,12 +1,11 @@
 // The response direction of a request with plug-ins: decodes the upstream's response or a local
 // reply into the pipeline, and writes the pipeline's output to the client.
+
 import { copyBytes } from "../../../base/copy-bytes.ts";
-import {
-  type Field,
-  type HeaderRules,
-  MessageHeaders,
-} from "../../../plugin/http/message-headers.ts";
+import type { BodyBuffer } from "../../../plugin/http/body-buffer.ts";
+import { type Field, MessageHeaders } from "../../../plugin/http/message-headers.ts";
 import type { Pipeline } from "../../../plugin/http/pipeline.ts";
+import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
 import type { Framing } from "../../../protocol/http1/body.ts";
 import {
   ADDED_BYTES_MAX,
@@ -20,6 +19,7 @@ import { readResponseHead } from "../../../protocol/http1/read-response.ts";
 import type { FieldPlan } from "../../http/request/traffic-plan.ts";
 import type { FilteredExchange } from "../../http/stream-filter.ts";
 import {
+  addedLines,
   BodyDecoder,
   BodyEncoder,
   framingLine,
@@ -27,7 +27,6 @@ import {
   headText,
   isFraming,
   isPseudo,
-  latin1Bytes,
   lineOf,
   parseLines,
   readFields,
@@ -68,15 +67,12 @@ export class FilteredResponse {
   readonly #received: BodyKind;
   /** True if the headers have a Transfer-Encoding. */
   readonly #hasCoding: boolean;
+  /** The received head, until the first send(). After that event its record is reused. */
+  #original: ResponseHead | undefined;
   /** Undefined until the head is sent. */
   #encoder: BodyEncoder | undefined;
 
-  constructor(
-    pipeline: Pipeline,
-    head: ResponseHead,
-    plan: FieldPlan | undefined,
-    rules: HeaderRules,
-  ) {
+  constructor(pipeline: Pipeline, head: ResponseHead, plan: FieldPlan | undefined) {
     if (plan !== undefined) for (const name of plan.drops) head.drop(name);
     const text = headText(head);
     const status = { name: ":status", value: `${head.status}`, spelling: "" };
@@ -87,16 +83,16 @@ export class FilteredResponse {
       fields.push(...added);
       // The translation to gRPC-Web has framed the body anew.
       if (added.some(({ name }) => name === "transfer-encoding")) framing = CHUNKED;
-    }
+    } else this.#original = head;
     this.#pipeline = pipeline;
     this.#status = head.status;
     this.#reason = text.slice(head.reasonStart - head.start, head.reasonEnd - head.start);
     this.#hasCoding = head.isChunked || framing === CHUNKED;
     this.#received = framing.bodyKind;
-    this.#headers = new MessageHeaders("response", fields, rules);
+    this.#headers = new MessageHeaders("response", fields);
     pipeline.addHeaders(pipeline.response, this.#headers);
     if (framing.bodyKind === "none") pipeline.end(pipeline.response);
-    else this.decoder = new BodyDecoder(framing, pipeline, pipeline.response, rules);
+    else this.decoder = new BodyDecoder(framing, pipeline, pipeline.response);
   }
 
   get isHeadSent(): boolean {
@@ -110,8 +106,11 @@ export class FilteredResponse {
   /** Writes the pipeline's output. Returns false if the plug-ins have made it invalid. */
   send(exchange: FilteredExchange, scratch: ResponseScratch, isHead: boolean): boolean {
     const message = this.#pipeline.response;
-    if (this.#encoder === undefined)
-      return !message.hasHead || this.#sendHead(exchange, scratch, isHead);
+    if (this.#encoder === undefined) {
+      const isValid = !message.hasHead || this.#sendHead(exchange, scratch, isHead);
+      this.#original = undefined;
+      return isValid;
+    }
     const body = this.#encoder.take(message);
     if (body === undefined || body === "mismatch") return body === undefined;
     exchange.responseBytes += body.length;
@@ -119,32 +118,37 @@ export class FilteredResponse {
     return true;
   }
 
-  /** The head passes the strict parser, like that of any upstream. */
   #sendHead(exchange: FilteredExchange, scratch: ResponseScratch, isHead: boolean): boolean {
     const message = this.#pipeline.response;
-    const wanted = Number(this.#headers.fields[0]?.value);
+    const { value, spelling } = this.#headers.fields[0] as Field;
+    const wanted = spelling === undefined ? Number(value) : this.#status;
     const status = this.isDenial && wanted < 300 ? this.#status : wanted;
     const declared = this.#headers.values("content-length")[0];
     const hasBody = !isHead && status !== 204 && status !== 304;
     const framing = hasBody ? framingOf(message, declared, this.#received) : NO_BODY;
     const encoder = new BodyEncoder(framing);
     const body = encoder.take(message);
-    const text = this.#headText(status, this.#keepsFraming(framing, declared, status), framing);
-    const { bytes, head } = scratch;
-    if (body === "mismatch" || text.length > bytes.length) return false;
-    const headEnd = scratch.buffer.write(text, "latin1");
-    if (scratch.parse(bytes, headEnd, isHead) !== headEnd) return false;
-    // One write carries the head and a small body.
-    const isSmall = body !== undefined && headEnd + body.length <= bytes.length;
-    if (isSmall) copyBytes(body.bytes, body.start, body.end, bytes, headEnd);
-    const stop = isSmall ? headEnd + body.length : headEnd;
-    if (exchange.response.sendHead(head, undefined, bytes, headEnd, stop, 0) < 0) return false;
+    if (body === "mismatch") return false;
+    const keepsFraming = this.#keepsFraming(framing, declared, status);
+    const isEditable = keepsFraming && status === this.#status;
+    const sent =
+      (isEditable ? this.#sendEdited(exchange, body) : undefined) ??
+      sendText(exchange, this.#headText(status, keepsFraming, framing), body, scratch, isHead);
+    if (sent < 0) return false;
     this.#encoder = encoder;
     exchange.status = status;
-    exchange.responseBytes += headEnd + (body?.length ?? 0);
-    if (body !== undefined && !isSmall)
-      exchange.response.sendBody(body.bytes, body.start, body.end);
+    exchange.responseBytes += sent;
     return true;
+  }
+
+  /** Edits the received bytes, if the body is still in them. Returns the number sent, or -1. */
+  #sendEdited({ response }: FilteredExchange, body: BodyBuffer | undefined): number | undefined {
+    const head = this.#original;
+    if (head === undefined) return undefined;
+    const { bytes, headEnd } = head;
+    if (body !== undefined && (body.bytes !== bytes || body.start !== headEnd)) return undefined;
+    const plan = { drops: this.#headers.removed, tail: addedLines(this.#headers) };
+    return response.sendHead(head, plan, bytes, headEnd, body?.end ?? headEnd, 0);
   }
 
   /** True if the headers already state this framing. */
@@ -174,6 +178,27 @@ export class FilteredResponse {
     const { received, fields, removed } = this.#headers;
     if (!this.#pipeline.response.hasHead || removed.includes(":status")) return undefined;
     const lines = fields.filter((one) => !isPseudo(one) && !isFraming(one)).map(lineOf);
-    return { drops: received.map(({ name }) => name), tail: latin1Bytes(lines.join("")) };
+    return { drops: received.map(({ name }) => name), tail: fromBinaryString(lines.join("")) };
   }
+}
+
+/** Sends a new head, which passes the strict parser first. Returns the number of bytes, or -1. */
+function sendText(
+  { response }: FilteredExchange,
+  text: string,
+  body: BodyBuffer | undefined,
+  scratch: ResponseScratch,
+  isHead: boolean,
+): number {
+  const { bytes, head } = scratch;
+  const headEnd = scratch.buffer.write(text, "latin1");
+  if (scratch.parse(bytes, headEnd, isHead) !== text.length) return -1;
+  // One write carries the head and a small body.
+  const isSmall = body !== undefined && headEnd + body.length <= bytes.length;
+  if (isSmall) copyBytes(body.bytes, body.start, body.end, bytes, headEnd);
+  const stop = isSmall ? headEnd + body.length : headEnd;
+  const sent = response.sendHead(head, undefined, bytes, headEnd, stop, 0);
+  if (sent < 0 || body === undefined || isSmall) return sent;
+  response.sendBody(body.bytes, body.start, body.end);
+  return sent + body.length;
 }

@@ -1,44 +1,70 @@
 // Converts between HTTP/1.1 bytes and the headers, content and trailers that plug-ins see. A plug-in
 // never writes framing: the encoder checks each body against the head that was sent.
+
 import { concat, readLatin1, readText } from "../../../base/bytes.ts";
 import { BodyBuffer } from "../../../plugin/http/body-buffer.ts";
-import {
-  type Field,
-  type HeaderRules,
-  MessageHeaders,
-  receivedField,
-} from "../../../plugin/http/message-headers.ts";
+import { type Field, MessageHeaders, receivedField } from "../../../plugin/http/message-headers.ts";
 import type { Pipeline } from "../../../plugin/http/pipeline.ts";
 import type { Message } from "../../../plugin/http/stage.ts";
+import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
 import { BodyReader, type Framing } from "../../../protocol/http1/body.ts";
 import type { BodyKind, Head } from "../../../protocol/http1/head.ts";
-
-/** The bytes of a binary string. */
-export function latin1Bytes(text: string): Uint8Array {
-  const bytes = new Uint8Array(text.length);
-  for (let i = 0; i < bytes.length; i++) bytes[i] = text.charCodeAt(i);
-  return bytes;
-}
+import { withoutBlanks } from "../mutations.ts";
 
 /** Converts a binary string to the text that policies compare (ADR 101). */
-export const textOf = (binary: string): string => readText(latin1Bytes(binary), 0, binary.length);
+export const textOf = (binary: string): string =>
+  readText(fromBinaryString(binary), 0, binary.length);
 
-export const headText = (head: Head): string => readLatin1(head.bytes, head.start, head.headEnd);
+/** The head as a binary string. It is the copy that outlives the received bytes. */
+export const headText = ({ bytes, start, headEnd }: Head): string =>
+  Buffer.prototype.toString.call(bytes, "latin1", start, headEnd);
 
 /** Appends the head's forwarded fields, except number `skipped`. `text` is headText(head). */
 export function readFields(head: Head, text: string, to: Field[], skipped = -1): Field[] {
-  const { fields, dropped, start } = head;
+  const { bytes, fields, dropped, start } = head;
   for (let i = 0; i < head.fieldCount; i++) {
     if (dropped[i] === 1 || i === skipped) continue;
     const at = i * 4;
-    const name = text.slice((fields[at] as number) - start, (fields[at + 1] as number) - start);
+    const { name, spelling } = nameAt(bytes, fields[at] as number, fields[at + 1] as number);
     const value = text.slice(
       (fields[at + 2] as number) - start,
       (fields[at + 3] as number) - start,
     );
-    to.push(receivedField(name, value));
+    to.push({ name, value, spelling });
   }
   return to;
+}
+
+const CACHED_NAMES = 256;
+const CACHED_NAME_BYTES_MAX = 64;
+/** Most messages repeat the names of earlier ones. Converting each to lower case was the largest cost. */
+const names = Array<Field>(CACHED_NAMES).fill(receivedField("", ""));
+
+function nameAt(bytes: Uint8Array, start: number, end: number): Field {
+  const length = end - start;
+  const slot =
+    (31 * length + 7 * (bytes[start] as number) + (bytes[end - 1] as number)) % CACHED_NAMES;
+  const cached = names[slot] as Field;
+  const { spelling = "" } = cached;
+  let same = 0;
+  if (spelling.length === length)
+    while (same < length && spelling.charCodeAt(same) === bytes[start + same]) same++;
+  if (same === length) return cached;
+  const field = receivedField(readLatin1(bytes, start, end), "");
+  if (length <= CACHED_NAME_BYTES_MAX) names[slot] = field;
+  return field;
+}
+
+/** Encodes the fields that plug-ins have written, except pseudo-headers. */
+export function addedLines({ fields }: MessageHeaders): Uint8Array {
+  let lines = "";
+  for (let i = 0; i < fields.length; i++) {
+    const field = fields[i] as Field;
+    // Policies must see a value as the app's parser reads it.
+    if (field.spelling === undefined && !isPseudo(field))
+      lines += `${field.name}: ${withoutBlanks(field.value)}\r\n`;
+  }
+  return fromBinaryString(lines);
 }
 
 /** Parses valid field lines that end in CR or CRLF. */
@@ -61,13 +87,11 @@ export class BodyDecoder {
   readonly #reader = new BodyReader(true);
   readonly #pipeline: Pipeline;
   readonly #message: Message;
-  readonly #rules: HeaderRules;
 
-  constructor(framing: Framing, pipeline: Pipeline, message: Message, rules: HeaderRules) {
+  constructor(framing: Framing, pipeline: Pipeline, message: Message) {
     this.#reader.begin(framing);
     this.#pipeline = pipeline;
     this.#message = message;
-    this.#rules = rules;
   }
 
   get isDone(): boolean {
@@ -92,7 +116,7 @@ export class BodyDecoder {
     }
     if (!reader.isDone) return;
     const fields = reader.trailerBytes > 1 && parseLines(reader.trailers, reader.trailerBytes);
-    const trailers = fields ? new MessageHeaders("trailers", fields, this.#rules) : undefined;
+    const trailers = fields ? new MessageHeaders("trailers", fields) : undefined;
     this.#pipeline.end(this.#message, trailers);
   }
 
@@ -148,8 +172,8 @@ export class BodyEncoder {
     }
     if (this.#kind !== "chunked") return this.#kind === "none" ? undefined : body;
     const last = isEnded ? `0\r\n${trailers?.fields.map(lineOf).join("") ?? ""}\r\n` : "";
-    if (body === undefined) return isEnded ? new BodyBuffer(latin1Bytes(last)) : undefined;
-    const size = latin1Bytes(`${body.length.toString(16)}\r\n`);
-    return new BodyBuffer(concat([size, body.content, latin1Bytes(`\r\n${last}`)]));
+    if (body === undefined) return isEnded ? new BodyBuffer(fromBinaryString(last)) : undefined;
+    const size = fromBinaryString(`${body.length.toString(16)}\r\n`);
+    return new BodyBuffer(concat([size, body.content, fromBinaryString(`\r\n${last}`)]));
   }
 }

@@ -160,7 +160,13 @@ test.each([
   "PassthroughCluster",
   "constructor",
 ])("a plug-in cannot call %s, which is no mesh service", async (cluster) => {
-  const { hop } = await hopWith("outbound", [`${call(cluster)} ${MARK}`], respondEach(OK));
+  const { hop } = await hopWith("outbound", [call(cluster)], respondEach(OK));
   expect(hop.send(GET).statuses).toEqual([200]);
-  expect(hop.seen).not.toMatch(/\/call|x-mark/);
+  expect(hop.seen).not.toContain("/call");
+});
+
+test("a script sees a failed call if its service is gone, and can deny the request", async () => {
+  const script = `handle:respond((${call("outbound|80||gone.default.mesh")}), "")`;
+  const { hop } = await hopWith("outbound", [script], respondEach(OK));
+  expect([hop.send(GET).statuses, hop.seen]).toEqual([[503], ""]);
 });

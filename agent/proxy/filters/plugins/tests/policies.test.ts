@@ -51,7 +51,6 @@ async function hostWith(...documents: string[]) {
       status: client.text.slice(9, 12),
       app,
       response: client.text,
-      warnings: mesh.server.warnings,
     };
   };
 }
@@ -98,19 +97,12 @@ test.each(PHASES)(
     const script = `for name in ("${names}"):gmatch("%S+") do
       pcall(headers.remove, headers, name) pcall(headers.add, headers, name, "forged") pcall(headers.replace, headers, name, "forged")
     end
-    pcall(headers.add, headers, "x-split", "a\\r\\nx-user: forged")
     headers:add("x-seen", tostring((headers:get("x-user"))) .. headers:get("x-forwarded-client-cert"):match("/%w+$"))`;
     const get = await hostWith(TOKENS, plugin(phase, script));
-    const { app, warnings } = await get(
-      "/",
-      "x-user: forged\r\nx-forwarded-client-cert: forged\r\n",
-    );
+    const { app } = await get("/", "x-user: forged\r\nx-forwarded-client-cert: forged\r\n");
     expect(app).not.toContain("forged");
     expect(app).toContain("x-seen: nil/client\r\n");
     expect(app).toMatch(/x-forwarded-client-cert: .*sa\/client\r\n/);
-    expect(warnings).toMatchObject([
-      { plugin: `default/${phase.toLowerCase()}`, header: "x-forwarded-client-cert" },
-    ]);
   },
 );
 
@@ -131,4 +123,14 @@ test("an AUTHN plug-in supplies the token, runs once, and later plug-ins see its
     "x-greeting: hello ada",
   ]);
   expect((await get("/")).status).toBe("403");
+});
+
+test.each([
+  ["x-consumer", "a\\r\\nx-user: forged"],
+  [":path", "/a b"],
+  [":authority", "a@b"],
+  [":method", "CONNECT"],
+])("a request fails if a plug-in gives %s an invalid value", async (name, value) => {
+  const get = await hostWith(plugin("AUTHN", `headers:replace("${name}", "${value}")`));
+  expect(await get("/", "x-consumer: forged\r\n")).toMatchObject({ status: "500", app: "" });
 });
