@@ -6,7 +6,7 @@ import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from "node:
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ADMIN_PATHS } from "../../../agent/api/session/admin.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { call, hostCall, onHeaders, pluginModule } from "../../support/plugins/wat.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID, VERSIONS } from "../support/ports.ts";
@@ -32,6 +32,45 @@ kind: TrafficExtension
 metadata: { name: healthy, namespace: other }
 spec:
   lua: { inlineCode: 'function envoy_on_response(h) h:headers():add("x-version", "n") end' }
+`;
+
+/** A gateway on a, whose script calls the backend by the name of a CLUSTER patch. */
+const GATEWAY = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: edge, labels: { app: edge } }
+spec: { hosts: [a], serviceAccount: client, process: { agent: true } }
+---
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: edge }
+spec:
+  selector: { app: edge }
+  servers: [{ port: { number: 8088, name: http, protocol: HTTP }, hosts: ["*"] }]
+---
+apiVersion: networking.istio.io/v1alpha3
+kind: EnvoyFilter
+metadata: { name: edge }
+spec:
+  workloadSelector: { labels: { app: edge } }
+  configPatches:
+  - applyTo: HTTP_FILTER
+    match: { context: GATEWAY, listener: { portNumber: 8088 } }
+    patch:
+      operation: INSERT_BEFORE
+      value:
+        name: envoy.lua
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+          inlineCode: |
+            function envoy_on_request(h)
+              local _, body = h:httpCall("acl", {[":method"] = "GET", [":path"] = "/acl", [":authority"] = "web"}, "", 20000)
+              h:respond({[":status"] = "202"}, body)
+            end
+  - applyTo: CLUSTER
+    patch:
+      operation: ADD
+      value: { name: acl, hosts: [{ socket_address: { address: web.default.svc.cluster.local, port_value: 80 } }] }
 `;
 
 const install = (code: object): Promise<void> =>
@@ -116,6 +155,12 @@ describe.skipIf(!can)("plug-ins", () => {
     });
     expect(outcomes).toMatch(/^(200:\d? ?)+$/);
     expect(existsSync(`${mesh.stateOf("agent-a")}/plugin-modules`)).toBe(false);
+  });
+
+  test("of an EnvoyFilter run at a gateway, and call a service under its identity", async () => {
+    await mesh.apply(GATEWAY);
+    const { stdout } = await mesh.hosts.run("c", ["curl", "-si", `http://${ADDRESS.a}:8088/`], { uid: UID.outside });
+    expect(stdout).toMatch(/^HTTP\/1.1 202.*"url":"\/acl".*sa\/client/s);
   });
 
   test("run in threads that replace dead ones", async () => {
