@@ -1,5 +1,6 @@
 // Builds the audit lines for changed resources: which fields changed, with old and new values.
 // Values that often hold secrets are redacted.
+import { pinnedModules } from "../../agent/api/extensions/plugin-resources.ts";
 import type { FieldChange } from "../../agent/api/operator/audit.ts";
 import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -32,7 +33,9 @@ export function editLines(edits: readonly Edit[]): string[] {
 
 function partsOf(document: ResourceDocument | undefined): unknown {
   const { labels, annotations } = document?.metadata ?? {};
-  return { metadata: { labels, annotations }, spec: document?.spec ?? {} };
+  // Annotations are redacted, but the log must identify the code of a plug-in.
+  const modules = (document && pinnedModules(document).join(" ")) || undefined;
+  return { modules, metadata: { labels, annotations }, spec: document?.spec ?? {} };
 }
 
 function* differences(

@@ -57,7 +57,9 @@ function translate(own: Filter, group: readonly Filter[]): string {
   if (global ? descriptors.length === 0 : limits.length === 0)
     return "# This is only a part of a rate limit. Put all of its EnvoyFilters into one file to get the RateLimit.";
   if (patches.some(({ scope }) => scope.ports !== undefined))
-    notes.add("`ports` are those of the app or the gateway: replace a service's port by its targetPort.");
+    notes.add(
+      "`ports` are those of the app or the gateway: replace a service's port by its targetPort.",
+    );
   const spec = {
     selector: own.labels && { matchLabels: own.labels },
     limits: limits.length === 0 ? undefined : limits,

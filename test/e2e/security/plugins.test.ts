@@ -159,7 +159,9 @@ describe.skipIf(!can)("plug-ins", () => {
 
   test("of an EnvoyFilter run at a gateway, and call a service under its identity", async () => {
     await mesh.apply(GATEWAY);
-    const { stdout } = await mesh.hosts.run("c", ["curl", "-si", `http://${ADDRESS.a}:8088/`], { uid: UID.outside });
+    const { stdout } = await mesh.hosts.run("c", ["curl", "-si", `http://${ADDRESS.a}:8088/`], {
+      uid: UID.outside,
+    });
     expect(stdout).toMatch(/^HTTP\/1.1 202.*"url":"\/acl".*sa\/client/s);
   });
 

@@ -165,7 +165,14 @@ test("explain lists the plug-ins of a request, and those that TCP bypasses", () 
 
 test("the task page's policy denies the TCP that would bypass a plug-in, and allows HTTP", async () => {
   const page = await Bun.file("docs/tasks/plugins.md").text();
-  const directory = snapshotDirectory(compiled(/apiVersion: security[^`]*/.exec(page)?.[0] ?? "").server);
-  for (const [port, verdict] of [[80, "allowed"], [7070, "denied"]] as const)
-    expect(explainQuery(directory, { from: "server", to: "server", port })).toMatchObject({ value: { results: [{ explanation: { verdict } }] } });
+  const directory = snapshotDirectory(
+    compiled(/apiVersion: security[^`]*/.exec(page)?.[0] ?? "").server,
+  );
+  for (const [port, verdict] of [
+    [80, "allowed"],
+    [7070, "denied"],
+  ] as const)
+    expect(explainQuery(directory, { from: "server", to: "server", port })).toMatchObject({
+      value: { results: [{ explanation: { verdict } }] },
+    });
 });

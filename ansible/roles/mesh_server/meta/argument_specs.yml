@@ -18,7 +18,7 @@ argument_specs:
       mesh_server_plugin_files:
         type: str
         default: ""
-        description: A directory on the controller with Wasm modules and pull secrets. The role copies it to /etc/ironmesh/plugins, and adds the option plugin-dir.
+        description: A local directory with Wasm modules and pull secrets. The role copies it to /etc/ironmesh/plugins, and sets plugin-dir.
       mesh_server_consul_token:
         type: str
         default: ""
