@@ -12,9 +12,9 @@ const SECRET_LIKE =
 const PUBLIC = `
 allowCredentials allowHeaders caCertCredentialName caCertCredentialNames cookie credentialName credentialNames
 environment exposeHeaders forwardOriginalToken fromCookies fromHeaders fromParams header headersToDownstreamOnAllow
-headersToDownstreamOnDeny headersToUpstreamOnAllow httpCookie httpHeaderName httpQueryParameterName
+headersToDownstreamOnDeny headersToUpstreamOnAllow httpCookie httpHeaderName httpQueryParameterName imagePullSecret
 includeRequestBodyInCheck includeRequestHeadersInCheck jwksUri jwks_uri key metadata outputClaimToHeaders
-outputPayloadToHeader privateKey
+outputPayloadToHeader privateKey responseHeader responseHeaders
 `;
 
 /** The names of the fields that are not hidden, and not inside a hidden one. */

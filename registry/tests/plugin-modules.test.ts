@@ -217,7 +217,7 @@ test("the audit log has a plug-in's digest, but not its configuration", async ()
   await apply(wasm("keyed", { url: url("/m"), pluginConfig: { key: "first-secret" } }));
   served = await pluginModule(onHeaders("nop nop"));
   await apply(wasm("keyed", { url: url("/moved"), pluginConfig: { key: "second-secret" } }));
-  const audit = JSON.stringify((await server.operate("GET", "/v1/audit/export")).body);
+  const audit = JSON.stringify((await server.operate("GET", "/v1/audit")).body);
   expect(audit).toContain("pluginConfig");
   expect(audit).not.toContain("-secret");
   expect(audit).toContain(sha256Hex(served));

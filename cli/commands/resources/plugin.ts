@@ -28,7 +28,7 @@ interface TestOptions extends OutputOptions {
 export const addPlugin: AddCommand = (program, cli) => {
   const command = program
     .command("plugin")
-    .summary("test Lua and Wasm plug-ins")
+    .summary("run Lua and Wasm plug-ins on this machine")
     .description(
       "A plug-in runs your code on the HTTP requests of workloads. Install one with `meshctl apply`.",
     )
