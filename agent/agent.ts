@@ -136,7 +136,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     },
     publish: (keys) => threads.publishIssuerKeys(keys),
   });
-  const quotas = new LazyQuotas({ ...common, access: () => control()?.quotaAccess });
+  const quotas = new LazyQuotas(common);
   const threads: DataThreads = new DataThreads({
     ...common,
     plugins,
@@ -302,6 +302,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
           audit.credentials = keys.identities[0];
           return activator.useKeys(keys);
         },
+        onQuotaAccess: (access) => quotas.useAccess(access),
         onSnapshot: (snapshot) => activator.activate(snapshot),
         onSnapshotLost: (closed) => host.redirect.closePorts(closed),
       },

@@ -9,6 +9,7 @@ import type { Snapshot } from "../policy/snapshot.ts";
 import type { Control } from "./control.ts";
 import type { HostComponents } from "./host/host-components.ts";
 import type { LazyPlugins } from "./plugins/lazy-plugins.ts";
+import type { LazyQuotas } from "./session/lazy-quotas.ts";
 import type { Subsystems } from "./state/subsystem.ts";
 import type { DataThreads } from "./supervisor/data-threads.ts";
 import type { ThreadCount } from "./supervisor/thread-count.ts";
@@ -19,6 +20,7 @@ export interface ActivatorDeps {
   readonly subsystems: Subsystems;
   readonly threads: DataThreads;
   readonly plugins: LazyPlugins;
+  readonly quotas: LazyQuotas;
   readonly threadCount: ThreadCount;
   readonly host: Pick<HostComponents, "redirect" | "portConflicts">;
   readonly upgrade: UpgradeCoordinator;
@@ -33,6 +35,9 @@ export interface ActivatorDeps {
 
 /** How long a version waits for the keys of a new workload. */
 const KEYS_WAIT_MS = 3_000;
+/** A successor can wait longer for the quota leader, because its predecessor still serves. */
+const QUOTA_WAIT_MS = 2_000;
+const SUCCESSOR_QUOTA_WAIT_MS = 5_000;
 const THREADS_WAIT_MS = 5_000;
 
 export class SnapshotActivator {
@@ -91,6 +96,10 @@ export class SnapshotActivator {
     if (upgrade.isReplaced) return this.#publish(snapshot);
     await this.#waiters.until(KEYS_WAIT_MS, () =>
       workloads.every((one) => this.#keyedIdentities.has(one.identity)),
+    );
+    await this.#deps.quotas.connect(
+      snapshot,
+      upgrade.isSuccessor ? SUCCESSOR_QUOTA_WAIT_MS : QUOTA_WAIT_MS,
     );
     threadCount.write(snapshot.dataThreads);
     subsystems.prepare(snapshot);

@@ -84,6 +84,8 @@ export interface ControlDeps {
   readonly ownReport?: SessionDeps["ownReport"];
   readonly upgrade?: SessionDeps["upgrade"];
   readonly tap?: SessionDeps["tap"];
+  /** Called before the first snapshot. The access stays usable after stop(). */
+  onQuotaAccess?(access: QuotaAccess): void;
   /** Receives the complete new set of keys. The host's own identity is first. */
   onKeys(keys: ThreadKeys): void;
 }
@@ -96,8 +98,6 @@ export interface Control {
   /** For one-off requests to the config server. */
   readonly client: ServerClient;
   readonly trust: TrustBundle;
-  /** Stays usable after stop(). */
-  readonly quotaAccess: QuotaAccess;
   /** Resolves after an attempt to store all state. */
   stop(): Promise<void>;
   /** Restarts after stop(), when the successor process failed to take over. */
@@ -130,6 +130,10 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   };
   let isStopped = false;
   const client = new HttpsServerClient(choice, { tls });
+  deps.onQuotaAccess?.({
+    transport: new WebSocketTransport({ ...deps, tls, path: QUOTA_PATH }),
+    servers: () => choice.servers,
+  });
   const stepDeps: StepDeps = {
     ...deps,
     host: host.host,
@@ -222,10 +226,6 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     session,
     client,
     trust,
-    quotaAccess: {
-      transport: new WebSocketTransport({ ...deps, tls, path: QUOTA_PATH }),
-      servers: () => choice.servers,
-    },
     stop: async () => {
       isStopped = true;
       adoptSteps.value?.stop();

@@ -72,6 +72,10 @@ export class LeaderLink {
     return this.#downSinceMs === undefined ? 0 : this.#deps.clock.nowMs() - this.#downSinceMs;
   }
 
+  get isDown(): boolean {
+    return this.#downSinceMs !== undefined;
+  }
+
   start(): void {
     if (this.#timer !== undefined) return;
     this.#downSinceMs = this.#deps.clock.nowMs();
@@ -133,7 +137,7 @@ export class LeaderLink {
     const servers = this.#deps.servers();
     const url = this.#leaderUrls.shift() ?? servers[this.#dials++ % servers.length];
     if (url === undefined) {
-      this.#redial("no config server is known yet");
+      this.#redial("no config server is known");
       return;
     }
     const connection = this.#deps.connect(url, {

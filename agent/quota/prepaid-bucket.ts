@@ -170,7 +170,9 @@ export class PrepaidBucket implements Requester {
     this.#backOff(Math.min(grant.retryMs, BACKOFF_MS_MAX), () => {
       this.#sample();
       // A busy key's requests are denied during the round trip. Those of a slow key wait for it.
+      // Without new demand, the next request starts the refill, so scarce tokens do not lie unused.
       if (this.#surplus > 0) this.#enqueue();
+      else if (this.#usedAtMs < this.#sampledAtMs) table.setLowWater(this.entry, TOKENS_MAX);
       else if (this.#target > 0) this.refill();
       if (this.#state === "idle" || this.#deps.outageMs() > 0) table.stopDenying(this.entry);
     });

@@ -16,7 +16,7 @@ const CREDIT_EVERY_MS = 5;
 const RETRY_MS_MIN = 25;
 const RETRY_MS_MAX = 200;
 /** An idle host keeps credit for its equal share of this time, within 1 and IDLE_CREDIT_MAX. */
-const IDLE_CREDIT_MS = 100;
+const IDLE_CREDIT_MS = 400;
 const IDLE_CREDIT_MAX = 8;
 /**
  * Under overload, tokens that a host has left unused go to the others at this pace, so that they
@@ -98,8 +98,11 @@ export class Bucket {
     share.dueAtMs = nowMs + BUSY_MS;
 
     const level = this.remaining(nowMs);
-    const own = wholeCredit(share);
-    const reserved = Math.min(this.#credits - own, Math.ceil(burst / 2));
+    const own = Math.floor(share.credit + EPSILON);
+    const reserved = Math.min(
+      Math.floor(this.#credits - share.credit + EPSILON),
+      this.#reservedMax,
+    );
     const available = Math.max(
       Math.min(own, level),
       Math.min(level - reserved, this.#pacedTokens(level, nowMs)),
@@ -110,8 +113,9 @@ export class Bucket {
     const tokens = Math.min(available, needed + Math.min(prefetch, advance));
     this.#move(share, tokens, nowMs);
     this.#pacedUntilMs += tokens / tokensPerMs;
-    share.credit = Math.max(0, share.credit - tokens);
-    this.#credits += wholeCredit(share) - own;
+    const spent = Math.min(share.credit, tokens);
+    share.credit -= spent;
+    this.#credits -= spent;
 
     const remaining = level - tokens;
     if (tokens < available || tokens === share.demand) return { tokens, remaining, retryMs: 0 };
@@ -124,7 +128,9 @@ export class Bucket {
       RETRY_MS_MIN + this.#busyHosts / 2,
       burst / tokensPerMs / 4,
     );
-    share.dueAtMs = nowMs + 2 * pollMs;
+    // A host with a small share asks less often than it could poll.
+    const shareMs = Math.min(SHARE_IDLE_MS, this.#busyHosts / tokensPerMs);
+    share.dueAtMs = nowMs + 2 * Math.max(pollMs, shareMs);
     return { tokens, remaining, retryMs: Math.ceil(Math.max(nextTokenMs, pollMs)) };
   }
 
@@ -140,7 +146,7 @@ export class Bucket {
     for (const [host, share] of this.#shares) {
       if (nowMs - share.seenAtMs < idleMs) continue;
       this.#shares.delete(host);
-      this.#credits -= wholeCredit(share);
+      this.#credits -= share.credit;
     }
     return this.hosts === 0 && this.fullAt <= this.limit.refilled(nowMs);
   }
@@ -154,7 +160,7 @@ export class Bucket {
     );
     if (nowMs - this.#shortAtMs > OVERLOAD_MS || burstMs > OVERLOAD_MS) return level;
     // Tokens are held back only while the bucket has room for the refill.
-    const heldMax = 0.75 * Math.min(burst, 1_000 * tokensPerMs);
+    const heldMax = 0.9 * Math.min(burst, 1_000 * tokensPerMs);
     return Math.floor(Math.max(level - heldMax, (nowMs - this.#pacedUntilMs) * tokensPerMs));
   }
 
@@ -178,6 +184,22 @@ export class Bucket {
     this.#recentAtMs = nowMs;
   }
 
+  /** Credit of idle hosts must not fill the bucket, because the refill would then be lost. */
+  get #reservedMax(): number {
+    return Math.ceil(this.limit.rate.burst / 2);
+  }
+
+  /**
+   * The refill, corrected so that the credit follows the level. Otherwise the host that polls
+   * fastest would get all returned tokens, and would win whenever credit exceeds the tokens.
+   */
+  #newCredit(credits: number, passedMs: number, nowMs: number): number {
+    const level = this.#level(nowMs);
+    const refilled = passedMs * this.limit.rate.tokensPerMs;
+    if (level < Math.min(credits, this.#reservedMax / 2) - 1) return refilled / 2;
+    return Math.max(refilled, Math.min(level - credits, refilled * OVERLOAD_PACE));
+  }
+
   /** Divides the refill since the last call by water-filling. */
   #credit(nowMs: number): void {
     const passedMs = nowMs - this.#creditedAtMs;
@@ -196,19 +218,15 @@ export class Bucket {
         share.credit = Math.min(share.credit, creditMax);
       return { share, room: Math.max(0, creditMax - share.credit) };
     });
-    // Returned tokens are divided too. Otherwise the host that polls fastest would get them.
-    const unassigned = open.reduce((left, { share }) => left - share.credit, this.#level(nowMs));
-    const refilled = passedMs * this.limit.rate.tokensPerMs;
-    let refill = Math.max(refilled, Math.min(unassigned, refilled * OVERLOAD_PACE));
+    const credits = open.reduce((sum, { share }) => sum + share.credit, 0);
+    let refill = this.#newCredit(credits, passedMs, nowMs);
     this.#credits = 0;
     open.sort((a, b) => a.room - b.room);
     for (const [i, { share, room }] of open.entries()) {
       const part = Math.min(room, refill / (open.length - i));
       share.credit += part;
       refill -= part;
-      this.#credits += wholeCredit(share);
+      this.#credits += share.credit;
     }
   }
 }
-
-const wholeCredit = ({ credit }: Share): number => Math.floor(credit + EPSILON);

@@ -1,11 +1,14 @@
 // The views of hosts, policies, explain, certificates and changes in Chromium, against a real server. Full tier, as dashboard.test.ts.
 // With IRONMESH_SCREENSHOTS=DIRECTORY it saves each view, wide and light, and on a phone and dark.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import axe from "axe-core";
 import type { Page } from "playwright-core";
+import { WebSocket } from "ws";
+import { QUOTA_PATH } from "../../agent/api/session/session.ts";
 import { meshctl } from "../support/base/cli-terminal.ts";
 import { addAbsentHosts, route, viewedMesh } from "../support/server/dashboard-mesh.ts";
 import { type ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
@@ -179,4 +182,45 @@ test("with 1,000 hosts the page draws 50, and its filter searches all", async ()
   await page.getByLabel("Filter hosts").fill("web-987");
   expect(await column(1)).toEqual([expect.stringContaining("web-987")]);
   expect(browser.errors.filter((text) => !text.includes("401"))).toEqual([]);
+});
+
+test("quotas: the page shows each consumer, the most used first", async () => {
+  const limits = [
+    { name: "monthly", scope: "MESH", requests: 50_000, per: "30d", by: { header: "x-api-key" } },
+    { name: "total", scope: "MESH", requests: 100, dryRun: true },
+  ];
+  await mesh.apply([
+    {
+      apiVersion: "ironmesh.dev/v1",
+      kind: "RateLimit",
+      metadata: { name: "api", namespace: "default" },
+      spec: { limits },
+    },
+  ]);
+  const { url, trustBundle } = mesh.registry;
+  const tls = { ...mesh.credentialsOf("vm1"), ca: [...trustBundle] };
+  const socket = new WebSocket(url.replace("https", "wss") + QUOTA_PATH, tls);
+  await once(socket, "message");
+  const keys = [
+    "<img src=x>",
+    "claim=alice issuer=https://login.example.com",
+    "header=sha256:ba7816bf8f01cfea414140de",
+  ];
+  const request = { limit: "default/api:monthly", prefetch: 0, returned: 0, denied: 0 };
+  socket.send(
+    JSON.stringify(
+      [1_250, 50_000, 42_100].map((needed, id) => ({ ...request, id, needed, key: keys[id] })),
+    ),
+  );
+  await once(socket, "message");
+  socket.close();
+  await page.goto(`${url}/dashboard/?again#/quotas`);
+  await page.locator("#token, main tbody tr").first().waitFor();
+  if (await page.isVisible("#token")) {
+    await page.fill("#token", mesh.operatorToken);
+    await page.click("button[type=submit]");
+  }
+  await shows("84 % used");
+  expect(await column(1)).toEqual([...keys.slice(1), "<img src=x>", "(unused)"]);
+  await checkView("quotas");
 });

@@ -99,6 +99,27 @@ export function storeContract(make: () => Promise<Store>): void {
   tokenContract();
   groupTokenContract();
   accessContract();
+  quotaContract();
+}
+
+function quotaContract(): void {
+  test("quotas change together, only from the current revision, and create no version", async () => {
+    const { quotas } = store;
+    const write = (expectRevision: number, id: number) =>
+      quotas.write({
+        expectRevision,
+        head: `head ${id}`,
+        put: [id, `rows ${id}`],
+        remove: [id - 1],
+      });
+    expect(await quotas.readHead()).toEqual({ text: undefined, revision: 0 });
+    const first = (await write(0, 1)) ?? 0;
+    const revision = (await write(first, 2)) ?? 0;
+    expect([await write(first, 3), await write(0, 3)]).toEqual([undefined, undefined]);
+    expect(await quotas.readHead()).toEqual({ text: "head 2", revision });
+    expect([...(await quotas.readSegments())]).toEqual([[2, "rows 2"]]);
+    expect((await store.position()).version).toBe(0);
+  });
 }
 
 function commitContract(): void {

@@ -72,6 +72,10 @@ function underDeno(runtime: string): void {
     expect(suite("security/plugins", "^plug-ins (are installed|restart|that loop)")).toBe(3);
   });
 
+  test("mesh-wide rate limits hold, and survive a crash of the server", () => {
+    expect(suite("traffic/quotas")).toBe(3);
+  });
+
   test("an agent shuts down cleanly and reports a port that it cannot bind", () => {
     expect(suite("lifecycle/start-and-stop")).toBeGreaterThanOrEqual(5);
   });

@@ -8,21 +8,43 @@ import type { Snapshot } from "../../policy/snapshot.ts";
 import type { QuotaFromThread } from "../../quota/messages.ts";
 import type { Subsystem } from "../state/subsystem.ts";
 import type { ThreadHandle } from "../supervisor/thread-messages.ts";
-import type { QuotaClient, QuotaClientDeps } from "./quota-client.ts";
+import type { QuotaAccess, QuotaClient, QuotaClientDeps } from "./quota-client.ts";
 
 export class LazyQuotas implements Subsystem {
   readonly #client: Lazy<QuotaClient>;
   readonly #onError: (error: unknown) => void;
+  readonly #access = Promise.withResolvers<QuotaAccess>();
+  #hasLimits = false;
 
   constructor(deps: QuotaClientDeps & { readonly log: Log }) {
-    this.#client = new Lazy(async () => new (await import("./quota-client.ts")).QuotaClient(deps));
+    this.#client = new Lazy(async () => {
+      const { QuotaClient } = await import("./quota-client.ts");
+      return new QuotaClient({ ...deps, ...(await this.#access.promise) });
+    });
     this.#onError = (error) =>
       deps.log.error("internal error in the quota client", { bug: stackOf(error) });
   }
 
+  useAccess(access: QuotaAccess): void {
+    this.#access.resolve(access);
+  }
+
+  /**
+   * For the first snapshot with a mesh-wide limit, waits up to `withinMs` for the leader. Requests
+   * would otherwise follow the failure mode while the agent connects.
+   */
+  connect(snapshot: Snapshot, withinMs: number): Promise<void> | undefined {
+    if (this.#hasLimits) return undefined;
+    this.apply(snapshot);
+    return this.#client.started
+      ?.then((client) => client.untilConnected(withinMs))
+      .catch(this.#onError);
+  }
+
   apply({ workloads }: Snapshot): void {
     const limits = workloads.flatMap(({ rateLimits = [] }) => rateLimits);
-    if (limits.some(({ mesh }) => mesh !== undefined)) void this.#client.load();
+    this.#hasLimits = limits.some(({ mesh }) => mesh !== undefined);
+    if (this.#hasLimits) void this.#client.load();
     this.#client.afterLoad(() => this.#client.value?.configure(limits), this.#onError);
   }
 

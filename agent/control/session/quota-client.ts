@@ -11,6 +11,7 @@ import type { Transport } from "./server-session.ts";
 
 /** Longer than a change of the leader. */
 const WARN_AFTER_MS = 5_000;
+const CONNECTED_POLL_MS = 10;
 /** 96 bits, so that a client cannot find a value that shares another client's bucket. */
 const HASH_CHARS = 24;
 
@@ -23,27 +24,21 @@ export interface QuotaClientDeps {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly random: Random;
-  /** Undefined while the agent starts. */
-  access(): QuotaAccess | undefined;
 }
 
 export class QuotaClient {
   readonly #tokens: HostTokens;
+  readonly #timers: Timers;
 
-  constructor(deps: QuotaClientDeps) {
+  constructor(deps: QuotaClientDeps & QuotaAccess) {
+    this.#timers = deps.timers;
     this.#tokens = new HostTokens(
       {},
       {
         ...deps,
         publicKey,
-        servers: () => deps.access()?.servers() ?? [],
-        // The link connects only after servers() has returned a URL.
         connect: (url, events) =>
-          (deps.access() as QuotaAccess).transport.connect(url, {
-            ...events,
-            onOpen() {},
-            onPong() {},
-          }),
+          deps.transport.connect(url, { ...events, onOpen() {}, onPong() {} }),
       },
     );
   }
@@ -53,6 +48,13 @@ export class QuotaClient {
       mesh === undefined ? [] : [[name, { ...mesh, tokensPerMs: requests / perMs }] as const],
     );
     this.#tokens.configure(new Map(settings));
+  }
+
+  /** Resolves when the leader has responded, or has been unreachable for `outageMaxMs`. */
+  async untilConnected(outageMaxMs: number): Promise<void> {
+    const { link } = this.#tokens;
+    while (link.isDown && link.outageMs < outageMaxMs)
+      await new Promise<void>((resolve) => this.#timers.after(CONNECTED_POLL_MS, resolve));
   }
 
   onMessage(thread: Pick<ThreadHandle, "send">, message: QuotaFromThread): void {

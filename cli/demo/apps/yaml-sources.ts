@@ -9,6 +9,7 @@ import fairShares from "../examples/fair-shares.yaml" with { type: "text" };
 import headerJason from "../examples/header-jason.yaml" with { type: "text" };
 import permissive from "../examples/permissive.yaml" with { type: "text" };
 import pluginMaintenance from "../examples/plugin-maintenance.yaml" with { type: "text" };
+import quota from "../examples/quota.yaml" with { type: "text" };
 import ratingsFail from "../examples/ratings-fail.yaml" with { type: "text" };
 import reviewsOnlyProductpage from "../examples/reviews-only-productpage.yaml" with {
   type: "text",
@@ -26,6 +27,7 @@ export type ExampleName =
   | "plugin-maintenance.yaml"
   | "strict.yaml"
   | "permissive.yaml"
+  | "quota.yaml"
   | "ratings-fail.yaml"
   | "reviews-only-productpage.yaml";
 
@@ -40,6 +42,7 @@ export const YAML_SOURCES: { readonly [file in ExampleName]: string } = {
   "plugin-maintenance.yaml": pluginMaintenance,
   "strict.yaml": strict,
   "permissive.yaml": permissive,
+  "quota.yaml": quota,
   "ratings-fail.yaml": ratingsFail,
   "reviews-only-productpage.yaml": reviewsOnlyProductpage,
 };

@@ -88,8 +88,8 @@ async function runFaults(mesh: RealMesh): Promise<void> {
   for (let i = 0; i < 30; i++) {
     if (i === agents) await restartLeader();
     admitted += Number((await mesh.status(i)) === 200);
-    await Bun.sleep(300);
   }
+  await mesh.expectUsed(20);
   if (admitted > 20) process.exitCode = 1;
   printRow(
     `${agents} real`,
@@ -131,6 +131,7 @@ if (parts.includes("simulated")) {
     ...casesOf(10_000, 30_000),
     ...faults,
     ...SHAPES.map((shape) => overload(300, shape)),
+    { ...overload(300), hasHoarder: true },
   ])
     report(
       "200 simulated",

@@ -3,6 +3,7 @@
 import { mkdtempSync, readdirSync, readFileSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
+import type { QuotasResponse } from "../../../agent/api/operator/quotas.ts";
 import { QUOTA_PATH } from "../../../agent/api/session/session.ts";
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import { serverTls } from "../../../agent/control/client/server-tls.ts";
@@ -118,6 +119,21 @@ export class RealMesh {
     await this.leader();
     await setTimeout(1_000);
     return `default/api:${name}`;
+  }
+
+  /** Rejects unless every server, leader or not, reports this use. */
+  async expectUsed(tokens: number): Promise<void> {
+    for (const server of this.#servers)
+      await eventually(
+        `${server.url} reports ${tokens} used tokens`,
+        async () => {
+          const usage = await server
+            .operate<QuotasResponse>("GET", "/v1/quotas")
+            .catch(() => undefined);
+          return usage?.rows[0]?.used === tokens || setTimeout(500, false);
+        },
+        PATIENCE_MS,
+      );
   }
 
   /** Sends one request, and repeats it while no server leads. */

@@ -21,6 +21,7 @@ import { onConsul } from "./on-consul.ts";
 import { peerAuthentication } from "./peer-authentication.ts";
 import { plugin } from "./plugin.ts";
 import { powerLoss } from "./power-loss.ts";
+import { quota } from "./quota.ts";
 import { removal } from "./removal.ts";
 import { rotation } from "./rotation.ts";
 import type { Effort, Step } from "./step.ts";
@@ -42,6 +43,7 @@ const STEPS: readonly Step[] = [
   fairShares,
   endUsers,
   extAuthz,
+  quota,
   plugin,
   removal,
   onConsul,

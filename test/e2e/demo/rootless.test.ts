@@ -50,7 +50,7 @@ test("the check holds without privileges, names the steps that it skips, and lea
   expect(status).toBe(0);
   expect(stdout).toContain("It does not separate local users");
   expect(stdout).toMatch(/^skipped 6, which needs root: /m);
-  expect(stdout.match(/^ok \d+ /gm)).toHaveLength(isFull ? 10 : 2);
+  expect(stdout.match(/^ok \d+ /gm)).toHaveLength(isFull ? 12 : 2);
   expect(readdirSync(directory)).toEqual([]);
   expect(demoProcesses()).toEqual([]);
 });

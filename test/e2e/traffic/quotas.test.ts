@@ -68,7 +68,10 @@ test.if(can)(
   async () => {
     await untilServed();
     expect((await get("/monthly")).body).toContain("x-ratelimit-remaining: 3");
-    expect(await codes(1, "/monthly")).toBe("200");
+    const http2 = ["--http2-prior-knowledge", "-i", "-H", `x-api-key: ${API_KEY}`];
+    expect((await mesh.curl(...http2, "http://web.default.mesh/monthly")).body).toMatch(
+      /^HTTP\/2 200.*x-ratelimit-remaining: 2/s,
+    );
     await mesh.kill("server");
     expect(await codes(2, "/monthly")).toBe("503 503");
     expect(await codes(2, "/open")).toBe("200 200");

@@ -178,6 +178,10 @@ export class ReportingMesh {
     void this.#acknowledge(host, agent);
   }
 
+  credentialsOf(host: string): Credentials | undefined {
+    return this.#credentials.get(host);
+  }
+
   /** Sends a traffic report, and resolves when the server has read it. */
   async report(host: string, edges: readonly EdgeSample[], overMs = 60_000): Promise<void> {
     const report: EdgeReport = { type: "edges", format: EDGES_FORMAT, overMs, edges, omitted: 0 };

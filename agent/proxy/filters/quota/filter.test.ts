@@ -33,10 +33,8 @@ function limited(text: string) {
       clock,
       timers: clock,
       random: servers.random,
-      access: () => ({
-        servers: () => servers.urls,
-        transport: { connect: (...args) => ({ ...servers.connect("vm", ...args), ping() {} }) },
-      }),
+      servers: () => servers.urls,
+      transport: { connect: (...args) => ({ ...servers.connect("vm", ...args), ping() {} }) },
     });
     const thread = {
       send: (one: ToThread): unknown => one.type === "quota" && tokens.onMessage(one.quota),
