@@ -4,7 +4,6 @@ import type { LuaCode, WasmCode } from "../policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
 import { PLUGIN_LIMITS } from "./limits.ts";
 import type { PluginHost } from "./plugin.ts";
-import { Budget } from "./sandbox/budget.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
 import { Supervisor } from "./supervisor.ts";
 
@@ -38,7 +37,7 @@ export function checkPlugin(
       metrics: undefined,
       limits: PLUGIN_LIMITS,
       host: NO_WORKLOAD,
-      namespace: new Budget(PLUGIN_LIMITS.namespace, deps.clock),
+      shared: [],
       moduleOf: () => module,
       released() {},
     },

@@ -9,6 +9,8 @@ export interface PluginLimits {
   readonly requestCpuMs: number;
   /** One plug-in of one workload. */
   readonly plugin: BudgetLimits;
+  /** Below the namespace's limits even in debt, so that one workload cannot exhaust those. */
+  readonly workload: BudgetLimits;
   readonly namespace: BudgetLimits;
 }
 
@@ -27,6 +29,7 @@ export const PLUGIN_LIMITS: PluginLimits = {
   startCpuMs: 500,
   requestCpuMs: 0.25,
   plugin: { cpuShare: 0.2, cpuBurstMs: 250, memoryBytes: 64 * MIB },
+  workload: { cpuShare: 0.25, cpuBurstMs: 300, memoryBytes: 128 * MIB },
   namespace: { cpuShare: 0.4, cpuBurstMs: 750, memoryBytes: 256 * MIB },
 };
 

@@ -98,6 +98,8 @@ export interface PluginReply {
 
 /** The services of the workload in which a plug-in runs. */
 export interface PluginHost {
+  /** Selects the budgets. Absent outside the proxy. */
+  readonly workload?: { readonly namespace: string; readonly name: string } | undefined;
   /**
    * Calls a mesh service under the workload's identity. Returns a function that cancels the call, or
    * the reason why it was rejected. `done` is called once and later, with undefined after a failure.

@@ -1,7 +1,7 @@
-// The plug-ins of one thread, grouped by the namespace whose budget they share.
+// The plug-ins of one thread, and the budgets that they share.
 import type { LuaCode, PluginConfig, WasmCode } from "../policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
-import type { PluginLimits } from "./limits.ts";
+import type { BudgetLimits, PluginLimits } from "./limits.ts";
 import type { Plugin, PluginHost, PluginRuntime } from "./plugin.ts";
 import { Budget } from "./sandbox/budget.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
@@ -19,10 +19,17 @@ export interface PluginUsage {
   readonly memoryBytes: number;
 }
 
+interface SharedBudget {
+  readonly key: string;
+  readonly budget: Budget;
+  users: number;
+}
+
 export class SandboxRuntime implements PluginRuntime {
   readonly #limits: PluginLimits;
   readonly #deps: RuntimeDeps;
-  readonly #namespaces = new Map<string, { budget: Budget; plugins: Set<Supervisor> }>();
+  readonly #plugins = new Set<Supervisor>();
+  readonly #budgets = new Map<string, SharedBudget>();
 
   constructor(limits: PluginLimits, deps: RuntimeDeps) {
     this.#limits = limits;
@@ -30,35 +37,42 @@ export class SandboxRuntime implements PluginRuntime {
   }
 
   load(config: PluginConfig, host: PluginHost): Plugin {
-    const namespace = this.#namespaces.get(config.namespace) ?? {
-      budget: new Budget(this.#limits.namespace, this.#deps.clock),
-      plugins: new Set(),
-    };
-    this.#namespaces.set(config.namespace, namespace);
+    const { workload } = host;
+    // Mesh-wide plug-ins have a budget in each namespace, so that no tenant can exhaust another's.
+    const key = `${config.namespace}/${workload?.namespace ?? config.namespace}`;
+    const shared = [this.#retain(key, this.#limits.namespace)];
+    if (workload) shared.push(this.#retain(`${key}/${workload.name}`, this.#limits.workload));
     const plugin = new Supervisor(config, {
       ...this.#deps,
       limits: this.#limits,
       host,
-      namespace: namespace.budget,
+      shared: shared.map(({ budget }) => budget),
       released: () => {
-        namespace.plugins.delete(plugin);
-        if (namespace.plugins.size === 0) this.#namespaces.delete(config.namespace);
+        if (!this.#plugins.delete(plugin)) return;
+        for (const one of shared) if (--one.users === 0) this.#budgets.delete(one.key);
       },
     });
-    namespace.plugins.add(plugin);
+    this.#plugins.add(plugin);
     return plugin;
+  }
+
+  #retain(key: string, limits: BudgetLimits): SharedBudget {
+    const { clock } = this.#deps;
+    const shared = this.#budgets.get(key) ?? { key, budget: new Budget(limits, clock), users: 0 };
+    shared.users++;
+    this.#budgets.set(key, shared);
+    return shared;
   }
 
   /** The sum over all loaded plug-ins with this PluginConfig.name. */
   usage(name: string): PluginUsage {
     const usage = { cpuMs: 0, startCpuMs: 0, memoryBytes: 0 };
-    for (const { plugins } of this.#namespaces.values())
-      for (const plugin of plugins) {
-        if (plugin.name !== name) continue;
-        usage.cpuMs += plugin.account.cpuMs;
-        usage.startCpuMs += plugin.startCpuMs;
-        usage.memoryBytes += plugin.account.memoryBytes;
-      }
+    for (const plugin of this.#plugins) {
+      if (plugin.name !== name) continue;
+      usage.cpuMs += plugin.account.cpuMs;
+      usage.startCpuMs += plugin.startCpuMs;
+      usage.memoryBytes += plugin.account.memoryBytes;
+    }
     return usage;
   }
 }

@@ -22,7 +22,8 @@ import { WasmVm } from "./wasm/wasm-vm.ts";
 export interface SupervisorDeps extends PluginDeps {
   readonly limits: PluginLimits;
   readonly host: PluginHost;
-  readonly namespace: Budget;
+  /** The budgets of its workload and namespace. */
+  readonly shared: readonly Budget[];
   moduleOf(code: LuaCode | WasmCode): PreparedModule | undefined;
   /** Called once, when the plug-in has freed everything. */
   released(): void;
@@ -44,7 +45,10 @@ const failure = (reason: PluginFailure["reason"], message: string): PluginFailur
   reason,
   message,
 });
-const OVER_BUDGET = failure("suspended", "the plug-in or its namespace exceeded its CPU budget");
+const OVER_BUDGET = failure(
+  "suspended",
+  "the plug-in, its workload or its namespace exceeded its CPU budget",
+);
 const NO_MODULE = failure("unavailable", "the plug-in's module is not on this host yet");
 const RELEASED = failure("unavailable", "the plug-in was removed");
 
@@ -74,7 +78,7 @@ export class Supervisor implements Plugin {
     this.#backoff = new Backoff(BACKOFF, deps.random);
     this.account = new Account(
       new Budget(deps.limits.plugin, deps.clock),
-      deps.namespace,
+      deps.shared,
       this.#telemetry,
     );
     if (code.is === "wasm") this.#startAfter(0);

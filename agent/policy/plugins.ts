@@ -7,7 +7,7 @@ export type PluginPhase = "authn" | "authz" | "stats" | "router";
 export interface PluginConfig {
   /** `namespace/name` of the resource, for logs and metrics. Unique among a workload's plug-ins. */
   readonly name: string;
-  /** The resource's namespace. All of its plug-ins share one CPU and memory budget. */
+  /** The resource's namespace. Its plug-ins share CPU and memory budgets. */
   readonly namespace: string;
   /** Changes whenever `code`, `clusters` or `failStrategy` changes. */
   readonly revision: string;

@@ -61,7 +61,7 @@ function runSandboxed(bytes: Uint8Array): { result: unknown; slices: number } {
   const sandbox = new Sandbox(PLUGIN_LIMITS, {
     clock,
     threadCpuMs: () => slices / 4,
-    account: new Account(budget(), budget(), { usedCpu() {}, usedMemory() {} }),
+    account: new Account(budget(), [], { usedCpu() {}, usedMemory() {} }),
     failed({ reason }) {
       result = reason;
     },

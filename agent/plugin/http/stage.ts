@@ -76,6 +76,8 @@ export class Flow implements Input {
   held: BodyBuffer | undefined;
   /** True once the plug-in needs no more of this direction. */
   isBypassed = false;
+  /** When the proxy ends the current wait. Each callback clears it. */
+  dueMs: number | undefined;
 
   /** True if only the plug-in itself can move the message on. */
   get isWaiting(): boolean {
@@ -115,6 +117,7 @@ export class Stage implements StreamHost {
       const action = this.#deliver(flow, message);
       if (action === undefined) return;
       flow.action = this.#hasFailed ? "continue" : action;
+      flow.dueMs = undefined;
       if (flow.action === "continue" && !flow.isBypassed)
         flow.isBypassed = this.#stream?.wants(message.direction) !== true;
     }

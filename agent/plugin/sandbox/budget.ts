@@ -1,5 +1,5 @@
-// The CPU and memory budgets of plug-ins and namespaces. CPU budgets are token buckets that can go
-// into debt, because a callback's cost is known only afterwards.
+// The CPU and memory budgets of plug-ins, workloads and namespaces. CPU budgets are token buckets that
+// can go into debt, because a callback's cost is known only afterwards.
 import type { Clock } from "../../base/clock.ts";
 import type { BudgetLimits } from "../limits.ts";
 
@@ -53,13 +53,13 @@ export interface UsageObserver {
 export class Account {
   cpuMs = 0;
   readonly #own: Budget;
-  readonly #namespace: Budget;
+  readonly #budgets: readonly Budget[];
   readonly #observer: UsageObserver;
   #allowanceMs = INITIAL_ALLOWANCE_MS;
 
-  constructor(own: Budget, namespace: Budget, observer: UsageObserver) {
+  constructor(own: Budget, shared: readonly Budget[], observer: UsageObserver) {
     this.#own = own;
-    this.#namespace = namespace;
+    this.#budgets = [own, ...shared];
     this.#observer = observer;
   }
 
@@ -69,7 +69,7 @@ export class Account {
 
   /** Whether the plug-in may begin new work. */
   hasCpu(): boolean {
-    return this.#allowanceMs > 0 || (this.#own.balanceMs() > 0 && this.#namespace.balanceMs() > 0);
+    return this.#allowanceMs > 0 || this.#budgets.every((one) => one.balanceMs() > 0);
   }
 
   /** `openMs` is the allowance of the open streams, whose responses may all arrive at once. */
@@ -90,15 +90,15 @@ export class Account {
     if (this.#allowanceMs >= 0) return true;
     const excessMs = -this.#allowanceMs;
     this.#allowanceMs = 0;
-    const isWithinOwn = this.#own.charge(excessMs);
-    return this.#namespace.charge(excessMs) && isWithinOwn;
+    let isWithin = true;
+    for (const budget of this.#budgets) if (!budget.charge(excessMs)) isWithin = false;
+    return isWithin;
   }
 
   /** Returns false, and reserves nothing, if a budget has no room. A negative amount frees memory. */
   reserve(bytes: number): boolean {
-    if (!this.#own.hasRoom(bytes) || !this.#namespace.hasRoom(bytes)) return false;
-    this.#own.memoryBytes += bytes;
-    this.#namespace.memoryBytes += bytes;
+    for (const budget of this.#budgets) if (!budget.hasRoom(bytes)) return false;
+    for (const budget of this.#budgets) budget.memoryBytes += bytes;
     this.#observer.usedMemory(bytes);
     return true;
   }

@@ -26,7 +26,6 @@ import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
 import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
-import type { StoredView } from "./request/head-view.ts";
 import { localReply } from "./request/traffic-plan.ts";
 import { countMessages, endRequest } from "./request-end.ts";
 import { QueuedRouting } from "./routing-queue.ts";
@@ -395,12 +394,15 @@ export class HttpConnection
   #continue(): void {
     if (this.#buffered !== undefined) this.#takeBuffered(this.#buffered);
     if (this.#state === "head" && this.#hasEnded) this.#closeGracefully();
-    else if (this.#state === "body" && this.#hasEnded)
+    else if (this.#hasEnded && this.#needsBody)
       this.breakOff(); // the body will never be complete
-    else if (this.#state === "head" || this.#state === "body") this.#resume();
-    else if (this.#state === "responding" && this.#buffered === undefined)
-      this.#resume(); // to notice a half-close
-    else if (this.#buffered instanceof PausedRequest && this.#buffered.takesBody) this.#resume();
+    else if (this.#state === "head" || this.#needsBody) this.#resume();
+    else if (this.#state === "responding" && this.#buffered === undefined) this.#resume(); // to notice a half-close
+  }
+
+  get #needsBody(): boolean {
+    const buffered = this.#buffered;
+    return this.#state === "body" || (buffered instanceof PausedRequest && buffered.takesBody);
   }
 
   pauseRequest(): void {
@@ -525,7 +527,7 @@ export class HttpConnection
 
   protected override ended(): void {
     this.#hasEnded = true;
-    if (this.#state === "body")
+    if (this.#needsBody)
       this.breakOff(); // the body will never be complete
     else if (this.#state === "head") this.#closeGracefully();
     else if (this.#state === "responding") this.#exchange?.attempts.passEnd();

@@ -42,6 +42,7 @@ export const NO_CPU_LIMITS: PluginLimits = {
   callbackCpuMs: 20_000,
   startCpuMs: 20_000,
   plugin: { ...PLUGIN_LIMITS.plugin, cpuBurstMs: 1e6 },
+  workload: { ...PLUGIN_LIMITS.workload, cpuBurstMs: 1e6 },
   namespace: { ...PLUGIN_LIMITS.namespace, cpuBurstMs: 1e6 },
 };
 
@@ -52,6 +53,8 @@ export async function prepared(bytes: Uint8Array): Promise<PreparedModule> {
 }
 
 export class Harness implements PluginHost {
+  /** The workload of the plug-ins that are loaded next. */
+  workload: PluginHost["workload"];
   readonly clock = new VirtualClock();
   readonly logs: Record<string, string>[] = [];
   /** By name and label values, separated by spaces. */

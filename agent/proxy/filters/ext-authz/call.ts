@@ -20,6 +20,9 @@ export class ProviderCall implements Stream {
   readonly mesh = undefined;
   readonly peerAddress = "127.0.0.1";
   readonly peerPort = 0;
+  /** Called before the response grows by this many bytes. False truncates the response. */
+  reserve: ((bytes: number) => boolean) | undefined;
+  isTruncated = false;
   readonly #deps: ProviderCallDeps;
   readonly #done: (response: Uint8Array) => void;
   #response = new Uint8Array(RESPONSE_BYTES_INITIAL);
@@ -64,9 +67,11 @@ export class ProviderCall implements Stream {
   }
 
   write(bytes: Uint8Array, start: number, end: number): number {
-    const stop = Math.min(end, start + RESPONSE_BYTES_MAX - this.#end);
+    const room = this.reserve?.(end - start) === false ? 0 : RESPONSE_BYTES_MAX - this.#end;
+    const stop = Math.min(end, start + room);
     this.#append(bytes, start, stop);
     if (stop < end) {
+      this.isTruncated = true;
       this.#finish();
       this.#deps.soon(() => this.#hangUp());
     }

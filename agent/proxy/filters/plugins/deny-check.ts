@@ -1,6 +1,6 @@
 // Keeps plug-ins from lifting a DENY policy. RBAC sees one form of a request, so the DENY rules are
 // matched against two more: the one that the client sent, and the one that the app would get.
-import type { MessageHeaders } from "../../../plugin/http/message-headers.ts";
+import { foldName, type MessageHeaders } from "../../../plugin/http/message-headers.ts";
 import type { RequestView } from "../../../policy/request-view.ts";
 import type { FilterRequest } from "../../context/http-filter.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
@@ -18,12 +18,15 @@ export function denyAsSent(
   proxy: ProxyContext,
 ): LocalReply | undefined {
   const changed = new Set(
-    phases.flatMap(({ removed, fields }) => [
-      ...removed,
-      ...fields.flatMap(({ name, spelling }) => (spelling === undefined ? name : [])),
-    ]),
+    phases
+      .flatMap(({ removed, fields }) => [
+        ...removed,
+        ...fields.flatMap(({ name, spelling }) => (spelling === undefined ? name : [])),
+      ])
+      .map(foldName),
   );
-  const sent = phases[0]?.received.filter(({ name }) => changed.has(name)) ?? [];
+  if (changed.size === 0) return undefined;
+  const sent = phases[0]?.received.filter(({ name }) => changed.has(foldName(name))) ?? [];
   if (sent.length === 0) return undefined;
   const { head, view } = request;
   const names = new Set(sent.map(({ name }) => name));

@@ -17,10 +17,14 @@ import { headText, isFraming, isPseudo, lineOf, parseLines, readFields } from ".
 
 /** For each plug-in and thread. */
 const CALLS_MAX = 1_024;
-const SENT_BYTES_MAX = 16_777_216;
+/** The requests and unfinished responses of those calls. */
+const BYTES_MAX = 16_777_216;
 const TIMEOUT_MS_MAX = 30_000;
 const ISTIO_CLUSTER = /^outbound\|(\d{1,5})\|\|([^|]+)$/;
 const PSEUDO = [":method", ":path", ":authority"];
+
+/** A client can cause an invalid value. The call then fails later, because modules often panic on a rejection. */
+const INVALID = new Uint8Array(0);
 
 type Target = PluginConfig["clusters"][string];
 
@@ -48,28 +52,36 @@ export class HttpCalls {
   ): ReturnType<PluginHost["httpCall"]> {
     const target = this.#targetOf(call.cluster);
     if (target === undefined) return "unknown_cluster";
-    if (this.#calls >= CALLS_MAX || this.#bytes >= SENT_BYTES_MAX) return "too_many_calls";
+    if (this.#calls >= CALLS_MAX || this.#bytes >= BYTES_MAX) return "too_many_calls";
     const bytes = encodeCall(call);
     if (bytes === undefined) return "invalid_request";
     const { http2 } = this.#deps.proxy.deps;
     const isHead = call.headers.some(([name, value]) => name === ":method" && value === "HEAD");
     const timeoutMs = Math.min(call.timeoutMs || TIMEOUT_MS_MAX, TIMEOUT_MS_MAX);
     let isOpen = true;
+    let heldBytes = bytes.length;
     const end = (): void => {
-      if (isOpen) this.#count(-1, bytes);
+      if (isOpen) this.#count(-1, -heldBytes);
       isOpen = false;
     };
     const stream = new ProviderCall(http2, (response) => {
       if (!isOpen) return;
       end();
-      done(this.#decode(response, isHead));
+      done(stream.isTruncated ? undefined : this.#decode(response, isHead));
     });
-    this.#count(1, bytes);
+    stream.reserve = (length) => {
+      if (!isOpen || this.#bytes + length > BYTES_MAX) return false;
+      heldBytes += length;
+      this.#count(0, length);
+      return true;
+    };
+    this.#count(1, heldBytes);
     // The thread's head still belongs to the request that the plug-in is handling. A call that is
     // cancelled meanwhile is not sent.
     http2.soon(() => {
       const serve = (one: Stream): void => this.#connect(one, target, timeoutMs);
-      if (isOpen) stream.send(serve, bytes, 0, bytes.length - EDIT_HEADROOM);
+      if (bytes === INVALID) stream.reset();
+      else if (isOpen) stream.send(serve, bytes, 0, bytes.length - EDIT_HEADROOM);
     });
     return () => {
       end();
@@ -77,9 +89,9 @@ export class HttpCalls {
     };
   }
 
-  #count(calls: number, { length }: Uint8Array): void {
+  #count(calls: number, bytes: number): void {
     this.#calls += calls;
-    this.#bytes += calls * length;
+    this.#bytes += bytes;
   }
 
   #targetOf(cluster: string): Target | undefined {
@@ -126,8 +138,10 @@ function encodeCall({ headers, body, trailers }: HttpCall): Uint8Array | undefin
     "request",
     PSEUDO.map((name) => receivedField(name, "")),
   );
-  for (const [name, value] of headers) valid.add(name.toLowerCase(), value);
+  for (const [name, value] of headers)
+    if (name !== "content-length") valid.add(name.toLowerCase(), value);
   const [method, path, host] = PSEUDO.map((name) => valid.values(name)[0]);
+  if (valid.isInvalid) return INVALID;
   if (!method || !path || !host) return undefined;
   const lines = valid.fields.filter((one) => !isPseudo(one) && !isFraming(one)).map(lineOf);
   const head = `${method} ${path} HTTP/1.1\r\nhost: ${host}\r\nconnection: close\r\n${lines.join("")}`;

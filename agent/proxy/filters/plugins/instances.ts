@@ -62,6 +62,7 @@ export class PluginInstances {
     };
     const calls = new HttpCalls(config, { proxy, client });
     return {
+      workload: { namespace, name },
       httpCall: (call, done) => calls.start(call, done),
       property: (path) => workloadProperty(path, client()),
     };

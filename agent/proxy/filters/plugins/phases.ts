@@ -1,10 +1,14 @@
 // Passes a request's head through the plug-ins of one phase. A pause restarts the filter chain, so
 // each phase runs its plug-ins once, and repeats their changes on every later pass.
 import { MessageHeaders } from "../../../plugin/http/message-headers.ts";
+import { isInScope } from "../../../policy/policy-scope.ts";
 import type { HeaderField } from "../../../policy/routing.ts";
+import type { FilterRequest } from "../../context/http-filter.ts";
 import { writtenFields } from "../../context/identity-headers.ts";
 import type { Pause } from "../../http/paused-request.ts";
+import { storedView } from "../../http/request/head-view.ts";
 import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
+import { claimHeadersOf } from "../jwt.ts";
 import { denyAsForwarded, denyAsSent } from "./deny-check.ts";
 import { type PluginRequest, STATS } from "./plugin-chain.ts";
 import type { PluginExchange } from "./plugin-exchange.ts";
@@ -57,8 +61,44 @@ function runPlugins(
     const need = needOf(exchange);
     if (need !== undefined) return new PluginPause(exchange, need, pause);
   }
-  const reply = exchange.takeInterruption();
-  if (reply !== undefined) return reply;
+  return exchange.takeInterruption() ?? leavePhase(exchange, request, phase, headers);
+}
+
+function leavePhase(
+  exchange: PluginExchange,
+  request: PluginRequest,
+  phase: number,
+  headers: MessageHeaders,
+): LocalReply | undefined {
+  const { chain } = exchange;
+  const hasLaterPhase = chain.phaseEnds[phase] !== chain.plugins.length;
+  const isInbound = "inbound" in request;
+  if (isInbound && phase >= STATS && isCheckedAgain(request, headers, hasLaterPhase))
+    exchange.authorized ??= storedView(chain.proxy.headView);
+  if (isInbound && changesLine(headers)) dropUnverifiedClaims(request, headers);
   const failure = applyChanges(request, headers, chain.proxy.context.pathNormalization);
   return failure && exchange.attribute(localReply(failure));
+}
+
+/** True if policies may need the request as it is before the changes of this phase. */
+function isCheckedAgain(
+  { head, inbound }: FilterRequest,
+  headers: MessageHeaders,
+  hasLaterPhase: boolean,
+): boolean {
+  if (head.isUpgrade) return true;
+  if (inbound.workload.authorization.deny.length === 0) return false;
+  return hasLaterPhase ? headers.fields !== headers.received : changesLine(headers);
+}
+
+/** A gateway's hosts can have different JWT rules, and only those of the old host have run. */
+function dropUnverifiedClaims(request: FilterRequest, headers: MessageHeaders): void {
+  const { workload, reached } = request.inbound;
+  const { tokenRules } = workload;
+  if (tokenRules === undefined) return;
+  const claimsAt = (host: string | undefined): string[] =>
+    claimHeadersOf(tokenRules.filter((rule) => isInScope(rule, reached, host)));
+  const verified = claimsAt(request.head.authority);
+  const trusted = claimsAt(headers.values(":authority")[0]);
+  request.mutate({ remove: trusted.filter((name) => !verified.includes(name)) });
 }

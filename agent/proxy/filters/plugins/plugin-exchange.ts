@@ -15,7 +15,7 @@ import type { StoredView } from "../../http/request/head-view.ts";
 import { type FieldPlan, type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
 import type { FilteredExchange, StreamFilter } from "../../http/stream-filter.ts";
 import { FAILURES } from "../../upstream/failure.ts";
-import { type PluginChain, type PluginRequest, STATS } from "./plugin-chain.ts";
+import type { PluginChain, PluginRequest } from "./plugin-chain.ts";
 import { type RequestFacts, requestProperty } from "./properties.ts";
 import { replyFor } from "./replies.ts";
 import { frameRequest, viewOfFields } from "./request-head.ts";
@@ -42,6 +42,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   /** The request's headers in each phase that it has entered. */
   readonly phases: (MessageHeaders | undefined)[] = [undefined, undefined, undefined, undefined];
   user: EndUser | undefined;
+  authorized: StoredView | undefined;
   /** The x-request-id line that the request got, if it had none. */
   madeId: Uint8Array | undefined;
   /** Called after a plug-in has acted, while one of them pauses the request. */
@@ -91,9 +92,12 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     pipeline.advance();
     const unsent = this.#encoder === undefined ? pipeline.request.body : undefined;
     unsent?.retain();
-    if ((pipeline.waitingStage("request") ?? pipeline.waitingStage("response")) !== undefined) {
+    const waiting =
+      pipeline.waitingStage("request")?.request ?? pipeline.waitingStage("response")?.response;
+    if (waiting !== undefined) {
+      waiting.dueMs ??= context.nowMs() + WAIT_MS_MAX;
       this.#deadline ??= new Deadline(deps.wheel, this);
-      this.#deadline.set(context.nowMs() + WAIT_MS_MAX);
+      this.#deadline.set(waiting.dueMs);
     }
     return this.#charge(pipeline.heldBytes + (unsent?.length ?? 0));
   }
@@ -118,6 +122,8 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   /** Returns the reply if a plug-in has stopped the request or its response. */
   takeInterruption(): LocalReply | undefined {
     const { interruption } = this.pipeline;
+    const denial = this.#response?.denial;
+    if (denial && interruption?.is === "reply" && interruption.reply.status < 300) return denial;
     return interruption && this.attribute(replyFor(interruption), interruption.by);
   }
 
@@ -163,11 +169,6 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
 
   // ---- StreamFilter
 
-  get authorized(): StoredView | undefined {
-    const headers = this.phases.slice(STATS).find((one) => one !== undefined);
-    return headers && viewOfFields(headers.received, this.user);
-  }
-
   get holdsResponseHead(): boolean {
     return this.#response?.isHeadSent === false;
   }
@@ -212,7 +213,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     this.#encoder = undefined;
     this.pipeline.stopRequest();
     this.#response = new FilteredResponse(this.pipeline, scratch.head, undefined);
-    this.#response.isDenial = reply.decision !== undefined;
+    if (reply.decision !== undefined) this.#response.denial = reply;
     this.onResponseBody(bytes, headEnd, bytes.length);
     this.onResponseEnd();
     return true;

@@ -3,6 +3,7 @@
 import { toByteString } from "../../../base/bytes.ts";
 import {
   type Field,
+  foldName,
   type MessageHeaders,
   receivedField,
 } from "../../../plugin/http/message-headers.ts";
@@ -62,8 +63,22 @@ export function applyChanges(
   if (fields === received) return undefined;
   if (changesLine(headers) && !replaceLine(head, headers, normalization))
     return FAILURES.plugin_invalid_message;
-  if (removed.length > 0) request.mutate({ remove: removed });
+  if (removed.length > 0) dropRemoved(request, headers);
   return appendFields(head, addedLines(headers)) ? undefined : FAILURES.head_too_long;
+}
+
+/**
+ * Also drops the other spellings of each name. The removal of `x_user` is the exception: a client
+ * could send that name to make a plug-in remove the genuine `x-user`.
+ */
+function dropRemoved(request: ChainRequest, headers: MessageHeaders): void {
+  const remove: string[] = [];
+  for (const name of headers.removed) {
+    if (name.startsWith(":")) continue;
+    if (foldName(name) === name || headers.values(name).length > 0) remove.push(name);
+    else request.head.drop(name);
+  }
+  request.mutate({ remove });
 }
 
 const LINE_LIMITS = { ...HEAD_LIMITS, headBytesMax: HEAD_LIMITS.headBytesMax + ADDED_BYTES_MAX };
@@ -95,11 +110,12 @@ export function frameRequest(head: RequestHead, message: Message): Framing | und
     framing = { bodyKind: "length", contentLength: head.contentLength };
   const { bodyKind, contentLength } = framing;
   const wanted = bodyKind === "length" ? `${contentLength}` : undefined;
+  // The parsed values are stale if a plug-in has written Content-Length itself.
+  head.bodyKind = contentLength === 0 ? "none" : bodyKind;
+  head.contentLength = contentLength;
   if (declared === wanted && head.isChunked === (bodyKind === "chunked")) return framing;
   head.drop("content-length");
   head.drop("transfer-encoding");
-  head.bodyKind = bodyKind;
-  head.contentLength = contentLength;
   head.isChunked = bodyKind === "chunked";
   return appendFields(head, fromBinaryString(framingLine(framing))) ? framing : undefined;
 }

@@ -16,7 +16,7 @@ import {
 } from "../../../protocol/http1/head.ts";
 import { reasonOf } from "../../../protocol/http1/local-reply.ts";
 import { readResponseHead } from "../../../protocol/http1/read-response.ts";
-import type { FieldPlan } from "../../http/request/traffic-plan.ts";
+import type { FieldPlan, LocalReply } from "../../http/request/traffic-plan.ts";
 import type { FilteredExchange } from "../../http/stream-filter.ts";
 import {
   addedLines,
@@ -58,8 +58,8 @@ export class ResponseScratch {
 export class FilteredResponse {
   /** Undefined if the response has no body. */
   readonly decoder: BodyDecoder | undefined;
-  /** True for a policy's denial, which no plug-in may turn into a success. */
-  isDenial = false;
+  /** Set for a policy's denial, which no plug-in may turn into a success. */
+  denial: LocalReply | undefined;
   readonly #pipeline: Pipeline;
   readonly #headers: MessageHeaders;
   readonly #status: number;
@@ -122,7 +122,7 @@ export class FilteredResponse {
     const message = this.#pipeline.response;
     const { value, spelling } = this.#headers.fields[0] as Field;
     const wanted = spelling === undefined ? Number(value) : this.#status;
-    const status = this.isDenial && wanted < 300 ? this.#status : wanted;
+    const status = this.denial !== undefined && wanted < 300 ? this.#status : wanted;
     const declared = this.#headers.values("content-length")[0];
     const hasBody = !isHead && status !== 204 && status !== 304;
     const framing = hasBody ? framingOf(message, declared, this.#received) : NO_BODY;

@@ -135,6 +135,21 @@ test("the client gets an error status if the app fails while a plug-in holds its
   expect(hop.pass().statuses).toEqual([503]);
 });
 
+test("the app's connection is reused after a plug-in has shortened a body", async () => {
+  const { hop } = await hopWith("inbound", ['handle:body():setBytes("a")']);
+  hop.send(`${post(4)}long`).respond(OK);
+  expect(hop.send(`${post(4)}long`).apps).toHaveLength(1);
+});
+
+test("the app's connection is not reused while it lacks part of a lengthened body", async () => {
+  const script = `if handle:headers():get(":method") == "GET" then return end
+    handle:headers():replace("content-length", "8")
+    for chunk in handle:bodyChunks() do chunk:setBytes(chunk:getBytes(0, 2):rep(2)) end`;
+  const { hop } = await hopWith("inbound", [script]);
+  hop.send(`${post(4)}ab`).respond(OK);
+  expect(hop.send(GET, hop.dial()).apps[0]?.text).toEndWith("abab");
+});
+
 test("a waiting plug-in stops the app's response, instead of buffering it", async () => {
   const length = 8_000_000;
   const { hop, host } = await hopWith("outbound", ["", call()]);

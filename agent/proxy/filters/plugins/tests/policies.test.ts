@@ -134,3 +134,23 @@ test.each([
   const get = await hostWith(plugin("AUTHN", `headers:replace("${name}", "${value}")`));
   expect(await get("/", "x-consumer: forged\r\n")).toMatchObject({ status: "500", app: "" });
 });
+
+test.each([
+  ["x-bot", 'headers:replace("x_bot", "")'],
+  ["x_bot", 'headers:remove("x-bot")'],
+])("a plug-in cannot hide %s from a DENY through another spelling", async (name, script) => {
+  const rule = `{ when: [{ key: "request.headers[${name}]", values: ["1"] }] }`;
+  const get = await hostWith(policy("DENY", rule), plugin("AUTHN", script));
+  expect(await get("/", `${name}: 1\r\n`)).toMatchObject({ status: "403", app: "" });
+});
+
+test("a plug-in that removes names with underscores keeps the headers that they imitate", async () => {
+  const get = await hostWith(
+    plugin("AUTHN", 'headers:add("x-tenant", "a")'),
+    plugin(
+      "STATS",
+      'for name in pairs(headers) do if name:find("_") then headers:remove(name) end end',
+    ),
+  );
+  expect((await get("/", "x_tenant: b\r\n")).app.match(/x.tenant.*/g)).toEqual(["x-tenant: a"]);
+});
