@@ -12,6 +12,7 @@ const SHARE_IDLE_MS = 10_000;
 const CONTENDED_MS = 60_000;
 /** A busy host asks more often than this. */
 const BUSY_MS = 600;
+const GAP_DECAY = 0.98;
 const CREDIT_EVERY_MS = 5;
 const RETRY_MS_MIN = 25;
 const RETRY_MS_MAX = 200;
@@ -39,6 +40,9 @@ interface Share {
   seenAtMs: number;
   /** A host that has not asked again by then earns no credit for its demand. */
   dueAtMs: number;
+  /** The longest recent time between two polls. It includes the round trip and stalls of the host. */
+  gapMs: number;
+  isShort: boolean;
 }
 
 export class Bucket {
@@ -83,20 +87,7 @@ export class Bucket {
     const { needed, prefetch } = request;
     const { burst, tokensPerMs } = this.limit.rate;
     this.#credit(nowMs);
-    const share = this.#shares.get(host) ?? {
-      credit: 0,
-      demand: 0,
-      held: 0,
-      seenAtMs: 0,
-      dueAtMs: 0,
-    };
-    this.#shares.set(host, share);
-    this.#move(share, -Math.min(request.returned, share.held), nowMs);
-    this.denied += request.denied;
-    share.demand = needed + prefetch;
-    share.seenAtMs = nowMs;
-    share.dueAtMs = nowMs + BUSY_MS;
-
+    const share = this.#noteRequest(host, request, nowMs);
     const level = this.remaining(nowMs);
     const own = Math.floor(share.credit + EPSILON);
     const reserved = Math.min(
@@ -118,7 +109,8 @@ export class Bucket {
     this.#credits -= spent;
 
     const remaining = level - tokens;
-    if (tokens < available || tokens === share.demand) return { tokens, remaining, retryMs: 0 };
+    share.isShort = tokens === available && tokens < share.demand;
+    if (!share.isShort) return { tokens, remaining, retryMs: 0 };
     if (nowMs - this.#shortAtMs > OVERLOAD_MS) this.#pacedUntilMs = nowMs;
     this.#shortAtMs = nowMs;
     const nextTokenMs = (remaining + 1 - this.#level(nowMs)) / tokensPerMs;
@@ -130,7 +122,7 @@ export class Bucket {
     );
     // A host with a small share asks less often than it could poll.
     const shareMs = Math.min(SHARE_IDLE_MS, this.#busyHosts / tokensPerMs);
-    share.dueAtMs = nowMs + 2 * Math.max(pollMs, shareMs);
+    share.dueAtMs = nowMs + 2 * Math.max(pollMs, shareMs, share.gapMs);
     return { tokens, remaining, retryMs: Math.ceil(Math.max(nextTokenMs, pollMs)) };
   }
 
@@ -149,6 +141,27 @@ export class Bucket {
       this.#credits -= share.credit;
     }
     return this.hosts === 0 && this.fullAt <= this.limit.refilled(nowMs);
+  }
+
+  #noteRequest(host: string, request: TokenRequest, nowMs: number): Share {
+    const share = this.#shares.get(host) ?? {
+      credit: 0,
+      demand: 0,
+      held: 0,
+      seenAtMs: 0,
+      dueAtMs: 0,
+      gapMs: 0,
+      isShort: false,
+    };
+    this.#shares.set(host, share);
+    this.#move(share, -Math.min(request.returned, share.held), nowMs);
+    this.denied += request.denied;
+    share.demand = request.needed + request.prefetch;
+    const gapMs = nowMs - share.seenAtMs;
+    if (share.isShort && gapMs < BUSY_MS) share.gapMs = Math.max(gapMs, share.gapMs * GAP_DECAY);
+    share.seenAtMs = nowMs;
+    share.dueAtMs = nowMs + BUSY_MS;
+    return share;
   }
 
   #pacedTokens(level: number, nowMs: number): number {

@@ -65,17 +65,21 @@ test.each(["killed", "cut_off", "frozen"] as const)(
   },
 );
 
-test("honest hosts get their fair share beside a host that hoards tokens", async () => {
-  const { worstShare } = await simulate({
-    hosts: 5,
-    limit: 1_000,
-    offered: 2_000,
-    shape: "skewed",
-    seconds: 12,
-    hasHoarder: true,
-  });
-  expect(worstShare).toBeGreaterThan(0.98);
-});
+test.each([2, 150])(
+  "hosts %i ms away get their fair share beside a hoarder",
+  async (roundTripMs) => {
+    const { worstShare } = await simulate({
+      hosts: 5,
+      limit: 1_000,
+      offered: 2_000,
+      shape: "skewed",
+      seconds: 12,
+      roundTripMs,
+      hasHoarder: true,
+    });
+    expect(worstShare).toBeGreaterThan(0.98);
+  },
+);
 
 test.each([
   [1, 40],

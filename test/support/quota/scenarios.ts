@@ -11,6 +11,8 @@ export interface Scenario {
   readonly shape: Shape;
   readonly seconds: number;
   readonly seed?: number;
+  /** Of the honest hosts. Default 2. */
+  readonly roundTripMs?: number;
   /** Happens to the leader after a third of the run. A frozen leader resumes after two thirds. */
   readonly fault?: "killed" | "cut_off" | "frozen";
   /** Adds a host that sends GREEDY every millisecond. */
@@ -39,6 +41,7 @@ export async function simulate(scenario: Scenario) {
     admitted: 0,
   }));
   await mesh.pass(1_000);
+  mesh.roundTripMs = scenario.roundTripMs ?? mesh.roundTripMs;
   const { leader, clock, random } = mesh;
   if (leader === undefined) throw new Error("no server leads");
   mesh.selected.add("hoarder");

@@ -11,7 +11,6 @@ import { SqliteStore } from "../../../registry/store/sqlite.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
 
 export const LIMIT = "default/api:all";
-const ONE_WAY_MS = 1;
 const THREAD_MS = 0.05;
 const STORE_MS = 3;
 const SILENT = { error() {}, warn() {}, info() {}, debug() {} };
@@ -38,6 +37,7 @@ export class SimulatedQuotas {
   limits: ReadonlyMap<string, MeshLimit> = new Map();
   /** Sees each message of a host. */
   onSent: (text: string) => void = () => {};
+  roundTripMs = 2;
   readonly urls: readonly string[];
   #hasPromises = false;
 
@@ -94,11 +94,11 @@ export class SimulatedQuotas {
   connect(host: string, ...[url, events]: Parameters<LinkDeps["connect"]>) {
     const node = this.nodes[this.urls.indexOf(url)] as Node;
     const toServer = (task: () => void): void =>
-      void this.clock.after(ONE_WAY_MS, () => this.#runOn(node, task));
+      void this.clock.after(this.roundTripMs / 2, () => this.#runOn(node, task));
     const close = (reason: string): void =>
-      void this.clock.after(ONE_WAY_MS, () => events.onClose(reason));
+      void this.clock.after(this.roundTripMs / 2, () => events.onClose(reason));
     const send = (text: string): void =>
-      void this.clock.after(ONE_WAY_MS, () => events.onText(text));
+      void this.clock.after(this.roundTripMs / 2, () => events.onText(text));
     let peer: ReturnType<QuotaServer["accept"]> | undefined;
     if (node.state === "killed") close("refused");
     node.resets.push(() => close("reset"));
