@@ -427,7 +427,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     }
     this.attempts.onResponse(head.status);
     if (this.plan?.share !== undefined) this.#permit.onResponse();
-    if (this.plan?.version !== undefined) this.#counted.onResponse(this.#context.recentMs);
+    if (this.plan?.version !== undefined) this.#counted.onResponse(this.#context.nowMs());
     this.state = "responding";
     this.pace.end();
     this.status = head.status;

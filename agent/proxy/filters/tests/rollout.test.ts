@@ -4,7 +4,10 @@ import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { responding } from "../../../../test/support/http/http-conversation.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import { changeWorkload, pluginConfig } from "../../../../test/support/plugins/plugin-hop.ts";
+import { sandboxRuntime } from "../../../../test/support/plugins/sandbox-runtime.ts";
 import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
+import { installPlugins } from "../plugins/filter.ts";
 
 const [OLD, NEW] = ["192.0.2.1", "192.0.2.2"] as const;
 const SHOP = `
@@ -241,4 +244,13 @@ describe("an agent rolls back a version on its own", () => {
     shop.requestMany(5_000);
     expect(shop.requests[NEW]).toBeGreaterThan(2_300);
   });
+});
+
+test("an agent rolls back a slow version of a service whose client has a plug-in", async () => {
+  const shop = new Shop(rollout(), 50, { [OLD]: { afterMs: 20 }, [NEW]: { afterMs: 60 } });
+  const code = { is: "lua", source: "function envoy_on_request() end" } as const;
+  installPlugins(shop.client.plane, await sandboxRuntime(shop.clock));
+  changeWorkload(shop.client, { plugins: [pluginConfig("script", { code })] });
+  shop.requestMany(300);
+  expect(shop.requests[NEW]).toBeLessThan(100);
 });
