@@ -69,5 +69,5 @@ export function canonicalJson(value: unknown): string {
 /** The number of limits with `scope: MESH` in a resource of any kind. */
 export const meshLimitCount = (doc: ResourceDocument): number =>
   doc.kind === "RateLimit"
-    ? specOf(doc, "RateLimit").limits.filter(({ scope }) => scope === "MESH").length
+    ? (specOf(doc, "RateLimit").limits ?? []).filter(({ scope }) => scope === "MESH").length
     : 0;

@@ -60,8 +60,9 @@ export function summaryOf(doc: ResourceDocument): string {
       return `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`;
     }
     case "RateLimit": {
-      const { selector, limits } = specOf(doc, "RateLimit");
+      const { selector, limits = [], external } = specOf(doc, "RateLimit");
       const rates = limits.map(({ requests, per = "1s" }) => `${requests}/${per}`);
+      if (external !== undefined) rates.push(`limits of ${external.provider.name}`);
       return `${rates.join(", ")} for ${selected(selector?.matchLabels)}`;
     }
     case "ConcurrencyLimit": {

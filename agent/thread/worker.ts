@@ -46,7 +46,7 @@ import { OpaqueStreams } from "../protocol/mesh/tcp/opaque-streams.ts";
 import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
 import { namesOf } from "../proxy/dns/server.ts";
-import { plugins, quota } from "../proxy/filters/chain.ts";
+import { plugins, quota, rls } from "../proxy/filters/chain.ts";
 import { ALPN_HTTP, ALPN_HTTP2_APP } from "../proxy/upstream/mesh-alpn.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
 import { DemoPorts } from "./demo-ports.ts";
@@ -352,6 +352,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       plugins,
       async () => (await import("./plugins/start-plugins.ts")).startPlugins(plane, modules, send),
     ],
+    [rls, async () => rls.install(plane, (await import("../proxy/filters/rls/filter.ts")).rlsFilter)],
     [quota, async () => void (await quotaTokens.load())],
   ];
   const loadAndServe = (snapshot: Snapshot): void => {

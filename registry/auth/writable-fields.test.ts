@@ -17,9 +17,9 @@ attempts attributes audiences authority backendRef backendRefs backendRequest ba
 budgetInterval burst by bytes caCertCredentialName caCertCredentialNames caCertificateRefs caCertificates caCrl
 captureMode cipherSuites claim clientCertificate codes command connectTimeout connectionPool consecutive5xxErrors
 consecutiveErrors consecutiveGatewayErrors consecutiveLocalOriginFailures consistentHash cookie cors corsPolicy cost
-credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denominator derivePort destination
-destinationSubnets directResponse disableSpanReporting disabled distribute dryRun duration egress enableIstioTags enabled
-environment exact exec exportTo exposeHeaders expression externalTracesPerSecond
+credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denominator derivePort descriptors destination
+destinationSubnets directResponse disableSpanReporting disabled distribute domain dryRun duration egress enableIstioTags enabled
+entries environment exact exec exportTo exposeHeaders expression external externalTracesPerSecond
 failover failoverPriority failureMode failureThreshold fault filter filters
 fixedDelay forwardOriginalToken fraction from fromCookies fromHeaders fromParams gateways group grpc grpcStatus
 h2UpgradePolicy header headers headless host hostname hostnames hosts http http1MaxPendingRequests http2KeepAlive

@@ -17,7 +17,7 @@ export function meshLimitsOf(
   for (const document of index.resources) {
     if (document.kind !== "RateLimit") continue;
     const policy = { ...document.metadata, spec: specOf(document, "RateLimit") };
-    const specs = policy.spec.limits.filter(({ scope }) => scope === "MESH");
+    const specs = (policy.spec.limits ?? []).filter(({ scope }) => scope === "MESH");
     if (specs.length === 0) continue;
     const selected = [...index.workloads].filter((one) =>
       selectsWorkload(policy, one, ROOT_NAMESPACE),

@@ -24,6 +24,7 @@ import { http2Case } from "./cases/http2-cases.ts";
 import { connectionsCase, idleCase, startCase } from "./cases/idle-cases.ts";
 import { bulkCase, hopCase, type Pace, pairCase } from "./cases/load-cases.ts";
 import { pluginCase } from "./cases/plugin-case.ts";
+import { quotaCase } from "./cases/quota-case.ts";
 import { RATE_CASES, ratesCase, youngCase } from "./cases/rate-cases.ts";
 import { refusedCase } from "./cases/refused-case.ts";
 import { scaleCase } from "./cases/scale-case.ts";
@@ -78,6 +79,7 @@ const CASES: { readonly [name: string]: Case } = {
   refused: () => refusedCase(pace.rounds),
   // Only with `--old`.
   traces: (mesh, _, old) => tracesCase(mesh, pace, old),
+  quota: (mesh) => quotaCase(mesh, pace),
   plugins: (mesh) => pluginCase(mesh, pace),
   // Runs last, because it adds the most resources.
   scale: (mesh) => scaleCase(mesh, pace),

@@ -7,6 +7,8 @@ export interface EnvoyHop {
   readonly port: number;
   /** HTTP filters that come before Istio's. */
   readonly filters?: readonly object[];
+  /** The clusters that those filters call. */
+  readonly clusters?: readonly object[];
   /** Names of `NAME.crt` and `NAME.key` in the benchmark's directory. */
   readonly listenerTls?: {
     readonly certificate: string;
@@ -105,7 +107,7 @@ function cluster({ to }: EnvoyHop) {
 /** Returns the process id. `name` only names the configuration file. */
 export function startEnvoy(program: string, host: HostName, name: string, hop: EnvoyHop): number {
   const config = {
-    static_resources: { listeners: [listener(host, hop)], clusters: [cluster(hop)] },
+    static_resources: { listeners: [listener(host, hop)], clusters: [cluster(hop), ...(hop.clusters ?? [])] },
   };
   const path = write(`envoy-${name}.json`, JSON.stringify(config));
   // Envoys on one machine share a memory region unless each has its own base id.

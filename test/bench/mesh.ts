@@ -87,6 +87,7 @@ export interface Mesh {
   readonly site: Site;
   /** Process ids. A case that restarts an agent updates its entry. */
   readonly agents: { [host in HostName]: number };
+  readonly server: number;
   /** Virtual IPs of the plaintext service on a, and of the service behind b's agent. */
   readonly plain: string;
   readonly backend: string;
@@ -110,7 +111,7 @@ export async function startMesh(executable: string, site = SITE): Promise<Mesh> 
   const program = programOf(site.b);
   mkdirSync(dirname(program), { mode: 0o755 });
   copyProgram(executable, program); // Other users may be unable to read its original directory.
-  await startServer(site);
+  const server = await startServer(site);
   const resources = `${DIRECTORY}/resources-${site.b}.yaml`;
   writeFileSync(resources, resourcesOf(site));
   meshctlOf(site, "apply", "-f", resources);
@@ -118,7 +119,7 @@ export async function startMesh(executable: string, site = SITE): Promise<Mesh> 
   const agents = { a: startAgent(site.a).pid ?? 0, b: startAgent(site.b).pid ?? 0 };
   for (const host of [site.a, site.b]) await serving(host);
   const plain = await vipOf("plain.bench", site.a);
-  return { site, agents, plain, backend: await vipOf("backend.default.mesh", site.a) };
+  return { site, agents, server, plain, backend: await vipOf("backend.default.mesh", site.a) };
 }
 
 /** Waits until the host's agent has applied its redirect and is connected to the server. */
@@ -144,18 +145,20 @@ export async function declare(name: string, resources: string): Promise<void> {
   meshctl("apply", "-f", file, "--wait");
 }
 
-async function startServer(site: Site): Promise<void> {
+/** Returns the process id. */
+async function startServer(site: Site): Promise<number> {
   const state = directoryFor(`server-${site.b}`, SERVER_UID);
   const address = addressOf(site.b);
   const command = [programOf(site.b), "server", "--state-dir", state, "--advertise", address];
   mkdirSync(PLUGIN_DIRECTORY, { recursive: true });
   if (site === SITE) command.push("--plugin-dir", PLUGIN_DIRECTORY);
-  start(site.b, command, { core: LOAD_CORE, uid: SERVER_UID });
+  const { pid = 0 } = start(site.b, command, { core: LOAD_CORE, uid: SERVER_UID });
   const log = `${DIRECTORY}/meshctl-${site.b}.log`;
   await until("the config server", () => /^config server /m.test(readFileSync(log, "utf8")));
   const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
   const token = ["--token-file", `${state}/operator-token`, "--context", "bench"];
   meshctlOf(site, "login", `https://${address}:15010`, "--ca-sha256", caSha256, ...token);
+  return pid;
 }
 
 export function join(host: string): void {

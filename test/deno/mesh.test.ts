@@ -47,6 +47,10 @@ function underDeno(runtime: string): void {
     expect(suite("observability/audit", "^each collector")).toBe(2);
   });
 
+  test("an agent checks requests with a rate limit service", () => {
+    expect(suite("traffic/rate-limit-service", "^concurrent")).toBe(1);
+  });
+
   test("a gateway terminates client TLS and forwards over mTLS", () => {
     expect(suite("gateways/gateways", "^an agent at the edge (serves|ends|carries)")).toBe(3);
   });

@@ -2,6 +2,7 @@
 // MeshConfig, which Istio stores in a ConfigMap or an IstioOperator.
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
 
+import { rateLimitProvider } from "./external-rate-limit.ts";
 import * as z from "zod";
 import { headerFormat } from "../schema/header-text.ts";
 import { across, duration, fields, list, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
@@ -67,7 +68,7 @@ const BY_OTLP = "write `opentelemetry`, with a collector that forwards to it";
 const extensionProvider = fields(
   {
     name: nonEmpty.describe(
-      "The name by which an AuthorizationPolicy or a Telemetry refers to it.",
+      "The name by which an AuthorizationPolicy, a RateLimit or a Telemetry refers to it.",
     ),
     envoyExtAuthzGrpc: fields(extAuthzFields)
       .optional()
@@ -118,6 +119,7 @@ const extensionProvider = fields(
       .describe(
         "An external authorization provider that receives an HTTP request like the client's. 200 allows, 5xx counts as a failure, and any other response is returned to the client.",
       ),
+    envoyRateLimit: rateLimitProvider.optional().describe("Not in Istio. A service with Envoy's rate limit API, for a RateLimit's `external`. Its port must have the protocol GRPC or HTTP2."),
     prometheus: fields({})
       .optional()
       .describe("The metrics port. The provider `prometheus` is built in."),
@@ -190,7 +192,7 @@ export const meshConfigSpec = fields(
       )
       .optional()
       .describe(
-        "External authorization providers for CUSTOM AuthorizationPolicies, and telemetry receivers.",
+        "External authorization providers for CUSTOM AuthorizationPolicies, rate limit services, and telemetry receivers.",
       ),
     defaultProviders: fields({
       metrics: list(nonEmpty)

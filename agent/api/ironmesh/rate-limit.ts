@@ -1,6 +1,7 @@
 // Schema of ironmesh.dev/v1 RateLimit, a token-bucket limit on a workload's request rate, in total
 // or per client. Istio has no such kind. Its users configure Envoy's local rate limit filter in an
 // EnvoyFilter. Fields follow AuthorizationPolicy where the meaning is the same.
+import { claimName, externalRateLimit } from "./external-rate-limit.ts";
 import * as z from "zod";
 import { parseDuration, parsePeriod } from "../schema/duration.ts";
 import {
@@ -24,7 +25,6 @@ const HEADER_NAME = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
 const MESH_REFILL_MS_MIN = 100;
 const MESH_REFILL_MS_MAX = 31 * 86_400_000;
 const TIMEOUT_MS_MAX = 10_000;
-const CLAIM = /^(?:[^[\]\s]{1,128}|(?:\[[^[\]\s]{1,128}\]){1,8})$/;
 const SERVICE_HOST = /^(?:\*\.)?[a-z0-9][a-z0-9.-]{0,252}$/;
 
 const headerName = z.string().regex(HEADER_NAME, { error: "must be the name of a header" });
@@ -56,9 +56,7 @@ const by = fields({
     .describe(
       "One bucket per client address, or per /64 for IPv6. If the Workload has `numTrustedProxies`, the address comes from those proxies. Useful for gateways, whose clients have no identity.",
     ),
-  claim: z
-    .string()
-    .regex(CLAIM, { error: "must be the name of a claim, or `[A][B]` for claim B inside A" })
+  claim: claimName
     .optional()
     .describe(
       "One bucket per issuer and value of this JWT claim, such as `sub`, or `[A][B]` for claim B inside A. A RequestAuthentication must verify the token. Requests without a string or number there share one bucket, as do datagrams.",
@@ -190,8 +188,14 @@ export const rateLimitSpec = fields({
         });
       }),
     )
+    .optional()
     .describe("A request passes only if every limit that applies to it has capacity left."),
-});
+  external: externalRateLimit.optional().describe("Checks inbound HTTP requests with Envoy's rate limit service (RLS). Needs the role `admin`."),
+}).check(
+  across(({ limits, external }, report) => {
+    if ((limits ?? external) === undefined) report("is required, unless `external` is set", "limits");
+  }),
+);
 export type RateLimitSpec = z.infer<typeof rateLimitSpec>;
 
 export const rateLimitSchema = {

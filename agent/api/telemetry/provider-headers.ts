@@ -27,18 +27,18 @@ export function withoutProviderHeaders<D extends Pick<ResourceDocument, "kind" |
 export interface GuardedProvider {
   /** As written in the MeshConfig. */
   readonly service: string;
-  /** Agents send it secret headers. False: it is only guarded as an external authorizer. */
+  /** Agents send it secret headers. False: it is only guarded because it admits requests. */
   readonly hasHeaders: boolean;
 }
 
-/** The providers of a MeshConfig that receive such headers, or that authorize requests. */
+/** The providers of a MeshConfig that receive such headers, or that admit requests. */
 export function guardedProviders({ spec }: ResourceDocument): readonly GuardedProvider[] {
   const { extensionProviders = [] } = spec as { readonly extensionProviders?: readonly object[] };
   return extensionProviders.flatMap(Object.entries).flatMap(([type, form]: [string, unknown]) => {
     if (!isMapping(form) || typeof form["service"] !== "string") return [];
     const hidden = withoutProviderHeaders({ kind: "MeshConfig", spec: form });
     const hasHeaders = JSON.stringify(hidden.spec).includes(HIDDEN_VALUE);
-    const isGuarded = hasHeaders || type.startsWith("envoyExtAuthz");
+    const isGuarded = hasHeaders || type.startsWith("envoyExtAuthz") || type === "envoyRateLimit";
     return isGuarded ? { service: form["service"], hasHeaders } : [];
   });
 }

@@ -39,7 +39,8 @@ test("the records of two processes outlast failed deliveries and a restart", asy
   for (const buffer of [open(directory), open(directory)]) {
     add(buffer, "shop", 5);
     await buffer.write();
-    await expect(buffer.deliver(() => Promise.reject(new Error("down")))).rejects.toThrow("down");
+    const failed = buffer.deliver(() => Promise.reject(new Error("down")));
+    expect(await failed.catch(String)).toBe("Error: down");
   }
   expect(await drain(open(directory))).toEqual({ shop: 10 });
   expect(readdirSync(directory)).toEqual([]);

@@ -48,6 +48,7 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_rate_limit_dry_run_total: "Requests that a RateLimit in dry run would have refused.",
   ironmesh_rate_limit_shared_total: "Callers that had to share a rate limit bucket.",
   ironmesh_rate_limited_total: "Requests that a RateLimit refused.",
+  ironmesh_rls_checks_total: "Checks by external rate limit services.",
   ironmesh_requests_denied_total: "Requests that an AuthorizationPolicy denied.",
   ironmesh_retries_refused_total: "Retries beyond the retry budget.",
   ironmesh_route_requests_total: "Requests on routes with a statPrefix.",

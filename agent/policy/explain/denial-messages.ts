@@ -22,6 +22,16 @@ export function denialMessage(code: string): DenialMessage {
   const ofPlugin = PLUGIN_MESSAGES.get(kind);
   if (name !== undefined && ofPlugin !== undefined)
     return { ...ofPlugin, reason: `the plug-in ${name} ${ofPlugin.reason}` };
+  if (kind === "rls_limited")
+    return {
+      reason: `the rate limit service of RateLimit ${name} reported that the request is over a limit`,
+      hint: "send fewer requests, or raise the limit in that service's configuration",
+    };
+  if (kind === "rls_failed")
+    return {
+      reason: `the rate limit service of RateLimit ${name} failed, and its provider does not fail open`,
+      hint: "read the agent's log for the cause; or change `timeout` or `failOpen` in the MeshConfig",
+    };
   if (kind === "quota_unavailable")
     return {
       reason: `no config server granted tokens in time for RateLimit ${name}, and its failureMode is DENY`,

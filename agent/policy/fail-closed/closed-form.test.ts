@@ -562,3 +562,12 @@ test("a GatewayClass with an unknown field gets a controller that no host is", (
   const closed = failClosedForm(at("GatewayClass", spec, "gateway.networking.k8s.io/v1"));
   expect(specOf(closed)).toEqual({ controllerName: "ironmesh.dev/unsupported" });
 });
+
+test("a RateLimit whose external service an agent cannot call allows one request a day", () => {
+  const external = { provider: { name: "a" }, domain: "b", descriptors: [{ entries: [{ key: "c", claim: "d" }] }] };
+  const document = { ...policy({ external }), apiVersion: "ironmesh.dev/v1", kind: "RateLimit" };
+  for (const fields of [/^RateLimit\.external/, /entries\.claim/])
+    expect(failClosedForm(document, lacking(fields))?.document?.spec).toEqual({
+      limits: [{ name: "unknown-external", requests: 1, per: "24h", burst: 1 }],
+    });
+});

@@ -55,18 +55,48 @@ const CLOSED_LIMIT = { requests: 1, per: "24h", burst: 1 };
 
 /**
  * Dropping unknown parts of `to` makes a limit count more requests, and dropping those of `by`
- * merges buckets. A limit with unknown rate fields allows one request a day.
+ * merges buckets. A limit with unknown rate fields allows one request a day, as does an unknown
+ * `external`.
  */
 export function closedRateLimit(spec: unknown, reader: DocumentReader, path: FieldPath): Mapping {
   const known = reader.read(spec, path);
   const at = path.in("limits");
-  const limits = reader.nonEmptyList(known["limits"], at);
+  const { external } = known;
+  const hasExternal = external !== undefined && isExternalKnown(external, reader, path.in("external"));
+  const given = isMapping(spec) ? spec : {};
+  const needsLimits = given["limits"] !== undefined || given["external"] === undefined;
+  const listed = needsLimits ? reader.nonEmptyList(known["limits"], at) : [];
+  const limits = (needsLimits && listed.length === 0 ? [{}] : listed).map((limit, i) =>
+    readLimit(limit, reader, at.item(i)),
+  );
+  if (given["external"] !== undefined && !hasExternal) limits.push({ name: "unknown-external", ...CLOSED_LIMIT });
   return {
     ...readSelector(known, reader, path),
-    limits: (limits.length === 0 ? [{}] : limits).map((limit, i) =>
-      readLimit(limit, reader, at.item(i)),
-    ),
+    ...(limits.length === 0 ? {} : { limits }),
+    ...(hasExternal ? { external } : {}),
   };
+}
+
+/** Any change to a descriptor could select a looser limit, so `external` must be known entirely. */
+function isExternalKnown(external: unknown, reader: DocumentReader, path: FieldPath): boolean {
+  const before = reader.count;
+  const readAll = (value: unknown, at: FieldPath, ...required: string[]): Mapping => {
+    const [count, known] = [reader.count, reader.read(value, at)];
+    const missing = required.find((name) => known[name] === undefined);
+    if (missing !== undefined && reader.count === count) reader.note(at.in(missing));
+    return known;
+  };
+  const { provider, descriptors } = readAll(external, path, "provider", "domain", "descriptors");
+  const listAt = (value: unknown, at: FieldPath) => value === undefined ? [] : reader.nonEmptyList(value, at);
+  if (provider !== undefined) readAll(provider, path.in("provider"), "name");
+  listAt(descriptors, path.in("descriptors")).forEach((descriptor, i) => {
+    const at = path.in("descriptors").item(i);
+    const { to, entries } = readAll(descriptor, at, "entries");
+    readAlternatives(to, "operation", reader, at.in("to"));
+    for (const [k, entry] of listAt(entries, at.in("entries")).entries())
+      readAll(entry, at.in("entries").item(k), "key");
+  });
+  return reader.count === before;
 }
 
 function readLimit(limit: unknown, reader: DocumentReader, path: FieldPath): Mapping {

@@ -70,6 +70,7 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
   [/^MeshConfig\.extensionProviders\.envoyExtAuthzHttp$/, "httpAuthority"],
   [/^MeshConfig\.extensionProviders\.(envoyFileAccessLog|envoyOtelAls|syslog)$/, "mapping"],
   [/^MeshConfig\.extensionProviders\.(prometheus|opentelemetry)$/, "mapping"],
+  [/^MeshConfig\.extensionProviders\.envoyRateLimit$/, "rateLimitService"],
   [/^MeshConfig\.audit$/, "mapping"],
   [/^Sidecar\.(inboundConnectionPool|ingress\.connectionPool)$/, "mapping"],
   [/^Gateway\.servers$/, "gatewayServers"],

@@ -459,6 +459,32 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   "RateLimit.limits.cost": {
     responseHeader: "text",
   },
+  "RateLimit.external.provider": {
+    name: "text",
+  },
+  "RateLimit.external": {
+    domain: "text",
+    dryRun: "boolean",
+    responseHeaders: "boolean",
+  },
+  "RateLimit.external.descriptors.to.operation": {
+    hosts: "texts",
+    notHosts: "texts",
+    ports: "ports",
+    notPorts: "ports",
+    methods: "texts",
+    notMethods: "texts",
+    paths: "paths",
+    notPaths: "paths",
+  },
+  "RateLimit.external.descriptors.entries": {
+    key: "text",
+    value: "text",
+    header: "text",
+    claim: "text",
+    address: "true",
+    identity: "true",
+  },
   "ConcurrencyLimit.selector": {
     matchLabels: "labels",
   },
@@ -491,6 +517,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     name: "text",
     envoyExtAuthzGrpc: "authority",
     envoyExtAuthzHttp: "httpAuthority",
+    envoyRateLimit: "rateLimitService",
     prometheus: "mapping",
     opentelemetry: "mapping",
     envoyFileAccessLog: "mapping",

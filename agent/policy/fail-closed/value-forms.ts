@@ -198,6 +198,7 @@ export const FORMS = {
   match: stringMatch(1),
   authority: onlyWith(EXT_AUTHZ_FIELDS),
   httpAuthority: onlyWith(HTTP_EXT_AUTHZ_FIELDS),
+  rateLimitService: onlyWith(["service", "port", "timeout", "failOpen"]),
   gatewayServers: (value: unknown) => Array.isArray(value) && value.every(isGatewayServer),
   listeners: everyWith(
     ["name", "hostname", "port", "protocol", "tls", "allowedRoutes"],

@@ -48,7 +48,7 @@ interface Allowed {
 }
 
 /** Reads the integer field `wanted` of the current message. Returns 0 if it is absent. */
-function numberIn(outer: ProtobufReader, wanted: number): number {
+export function numberIn(outer: ProtobufReader, wanted: number): number {
   const reader = outer.message();
   let found = 0;
   while (reader.next()) if (reader.field === wanted) found = reader.number;
@@ -114,7 +114,8 @@ function readOption(outer: ProtobufReader): Option {
   return { field, append, action };
 }
 
-function readField(outer: ProtobufReader): Field {
+/** Reads a HeaderValue. */
+export function readField(outer: ProtobufReader): Field {
   const reader = outer.message();
   let name = "";
   let value = "";

@@ -32,6 +32,7 @@ export const PLUGIN_PHASES = {
   router: pluginFilter(),
 };
 export const quota = new LazyFilter(({ rateLimits = [] }) => rateLimits.some(({ mesh }) => mesh));
+export const rls = new LazyFilter(({ externalRateLimits }) => externalRateLimits !== undefined);
 
 /** Requests pass the filters in this order, and responses in reverse order (ADR 111). */
 export const HTTP_FILTERS: FilterList = [
@@ -46,6 +47,7 @@ export const HTTP_FILTERS: FilterList = [
   rbac,
   PLUGIN_PHASES.stats,
   rateLimit,
+  rls,
   quota,
   PLUGIN_PHASES.router,
   concurrencyLimit,

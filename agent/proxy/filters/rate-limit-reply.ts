@@ -53,7 +53,7 @@ export function limitFilters(
   };
 }
 
-export const excessCounter = (metrics: SeriesTable, { name, isDryRun }: RateLimit): Counter =>
+export const excessCounter = (metrics: SeriesTable, { name, isDryRun }: Pick<RateLimit, "name" | "isDryRun">): Counter =>
   isDryRun
     ? metrics.counter("ironmesh_rate_limit_dry_run_total", { limit: name })
     : metrics.counter("ironmesh_rate_limited_total", { limit: name });

@@ -281,6 +281,20 @@ export const FAILURES = {
     side: "policy",
     body: "local_rate_limited",
   },
+  rls_limited: {
+    status: 429,
+    flag: "RL",
+    details: "request_rate_limited",
+    side: "policy",
+    body: "request_rate_limited",
+  },
+  rls_failed: {
+    status: 500,
+    flag: "RLSE",
+    details: "rate_limiter_error",
+    side: "policy",
+    body: "the rate limit service failed",
+  },
   quota_unavailable: {
     status: 503,
     flag: "RLSE",

@@ -26,13 +26,13 @@ export function compileRateLimits(inputs: FilterInputs): RateLimit[] | undefined
     selectsWorkload(one, workload, mesh.rootNamespace),
   );
   const limits = policies.flatMap((policy) => {
-    if (undeclared !== "" && policy.spec.limits.some(({ outbound }) => outbound === undefined))
+    if (undeclared !== "" && policy.spec.limits?.some(({ outbound }) => outbound === undefined))
       problems.warn(
         policy.title,
         "spec.limits",
         `do not apply to connections that do not begin with HTTP at ${undeclared} of ${workload.namespace}/${workload.name}: declare \`protocol: HTTP\` there`,
       );
-    return policy.spec.limits.map((spec, i) => {
+    return (policy.spec.limits ?? []).map((spec, i) => {
       const limit = compileLimit(policy, spec, inputs);
       const gaps = spec.outbound === undefined ? inboundGaps : outboundGaps;
       for (const [field, reason] of gaps(limit, inputs))
@@ -50,6 +50,9 @@ export const selectsWorkload = (
 ): boolean =>
   (namespace === workload.namespace || namespace === rootNamespace) &&
   labelsMatch(spec.selector?.matchLabels ?? {}, workload.labels);
+
+/** `claim` is a name, or `[A][B]`. */
+export const claimPathOf = (claim: string): string[] => claim.replace(/^\[|\]$/g, "").split("][");
 
 /** A limit's full name and its numbers, with the defaults applied. */
 export function compileRate(
@@ -83,7 +86,7 @@ function compileLimit(
     to: (limit.to ?? []).map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
     byIdentity: by.identity === true,
     ...(by.address && { byAddress: true }),
-    ...(by.claim !== undefined && { byClaim: by.claim.replace(/^\[|\]$/g, "").split("][") }),
+    ...(by.claim !== undefined && { byClaim: claimPathOf(by.claim) }),
     byHeader: by.header?.toLowerCase(),
     requests,
     perMs,

@@ -1,5 +1,6 @@
 // Compiles this host's workloads: their process selectors, inbound ports and access policies.
 
+import { compileExternalRateLimits } from "./external-rate-limits.ts";
 import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
 import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
 import { isUdpPort } from "../../../api/schema/port-protocol.ts";
@@ -46,6 +47,7 @@ const FILTER_COMPILERS: {
   readonly [Name in keyof Required<FilterConfigs>]: (inputs: FilterInputs) => FilterConfigs[Name];
 } = {
   rateLimits: compileRateLimits,
+  externalRateLimits: compileExternalRateLimits,
   concurrencyLimit: compileConcurrencyLimit,
   plugins: compilePlugins,
 };

@@ -108,3 +108,23 @@ export class ProviderCall implements Stream {
   pause(): void {}
   resume(): void {}
 }
+
+/** The head of a unary gRPC request, as HTTP/1.1. `bodyBytes` includes the message's prefix. */
+export function unaryCallHead(
+  { host, timeoutMs }: { readonly host: string; readonly timeoutMs: number },
+  path: string,
+  bodyBytes: number,
+  more: readonly (readonly [name: string, value: string])[] = [],
+): string {
+  const lines = [
+    `POST ${path} HTTP/1.1`,
+    `host: ${host}`,
+    "content-type: application/grpc",
+    "te: trailers",
+    `grpc-timeout: ${Math.min(timeoutMs, 99_999_999)}m`,
+    `content-length: ${bodyBytes}`,
+    "connection: te, close",
+    ...more.map((field) => field.join(": ")),
+  ];
+  return `${lines.join("\r\n")}\r\n\r\n`;
+}

@@ -18,7 +18,7 @@ import { httpCheckOf, readHttpResult } from "../../../protocol/ext-authz/http-ch
 import { messageIn, type Reply, readReply } from "../../../protocol/ext-authz/reply.ts";
 import { HEAD_LIMITS, type ResponseHead } from "../../../protocol/http1/head.ts";
 import type { Pause } from "../../http/paused-request.ts";
-import { ProviderCall, type ProviderCallDeps } from "./call.ts";
+import { ProviderCall, type ProviderCallDeps, unaryCallHead } from "./call.ts";
 
 /** Fits the largest head encoded as protobuf, plus the check request's own head. */
 const CHECK_BYTES_MAX = 131_072;
@@ -36,6 +36,7 @@ const HEAD_TOO_LONG = {
 const EDIT_BYTES_MAX = HEAD_LIMITS.headBytesMax;
 /** Worst case: a byte that is not valid UTF-8 becomes a three-byte replacement character. */
 const BODY_GROWS_BY = 3;
+const CHECK_PATH = "/envoy.service.auth.v3.Authorization/Check";
 const PREFIX_BYTES = 5;
 const WARN_EVERY_MS = 60_000;
 const NONE = { count: 0, sinceMs: 0 };
@@ -211,17 +212,8 @@ function writeCheck(
   const length = end - start;
   new DataView(bytes.buffer).setUint32(start - 4, length);
   bytes[start - PREFIX_BYTES] = 0;
-  const fields = [
-    "POST /envoy.service.auth.v3.Authorization/Check HTTP/1.1",
-    `host: ${provider.host}`,
-    "content-type: application/grpc",
-    "te: trailers",
-    `grpc-timeout: ${Math.min(provider.timeoutMs, 99_999_999)}m`,
-    `content-length: ${length + PREFIX_BYTES}`,
-    "connection: te, close",
-    ...(check.trace ?? []).map((field) => field.join(": ")),
-  ];
-  return writeBefore(`${fields.join("\r\n")}\r\n\r\n`, bytes, start - PREFIX_BYTES);
+  const head = unaryCallHead(provider, CHECK_PATH, length + PREFIX_BYTES, check.trace);
+  return writeBefore(head, bytes, start - PREFIX_BYTES);
 }
 
 /** Writes a head so that it ends at `end`. Returns its start, which is negative if it does not fit. */

@@ -1,0 +1,88 @@
+// One request's check by a rate limit service. It is never retried, because each attempt counts.
+import { bytesOf, concat } from "../../../base/bytes.ts";
+import { EDIT_HEADROOM } from "../../../base/net/net.ts";
+import { err, type Result } from "../../../base/result.ts";
+import type { ExternalRateLimit } from "../../../policy/lookup/descriptors.ts";
+import { messageIn, readReply } from "../../../protocol/ext-authz/reply.ts";
+import { RLS_PATH, type RlsResponse, readRlsResponse } from "../../../protocol/rls.ts";
+import { connectorToProvider } from "../../context/provider-calls.ts";
+import type { ProxyContext } from "../../context/proxy-context.ts";
+import type { Pause } from "../../http/paused-request.ts";
+import { ProviderCall, unaryCallHead } from "../ext-authz/call.ts";
+
+const PREFIX_BYTES = 5;
+const HEADROOM = new Uint8Array(EDIT_HEADROOM);
+
+interface CheckConfig {
+  readonly limit: ExternalRateLimit;
+  /** The index of the workload whose identity the check is sent with. */
+  readonly workload: number;
+  /** The RateLimitRequest. The constructor copies it. */
+  readonly message: Uint8Array;
+  readonly before: Pause | undefined;
+}
+
+export class RlsCheck implements Pause {
+  readonly is = "paused";
+  readonly limit: ExternalRateLimit;
+  readonly before: Pause | undefined;
+  readonly #workload: number;
+  readonly #proxy: ProxyContext;
+  #request: Uint8Array | undefined;
+  #call: ProviderCall | undefined;
+  #result: Result<RlsResponse, string> | undefined;
+
+  constructor({ limit, workload, message, before }: CheckConfig, proxy: ProxyContext) {
+    this.limit = limit;
+    this.before = before;
+    this.#workload = workload;
+    this.#proxy = proxy;
+    const { service, timeoutMs } = limit.provider;
+    if (service === undefined) return;
+    const prefix = new Uint8Array(PREFIX_BYTES);
+    new DataView(prefix.buffer).setUint32(1, message.length);
+    const head = unaryCallHead({ ...service, timeoutMs }, RLS_PATH, PREFIX_BYTES + message.length);
+    this.#request = concat([bytesOf(head), prefix, message, HEADROOM]);
+  }
+
+  get withinMs(): number {
+    return this.limit.provider.timeoutMs;
+  }
+
+  /** Read it only after the pause has ended. An error is phrased to follow "the provider". */
+  get result(): Result<RlsResponse, string> {
+    return this.#result ?? err(`did not respond within ${this.withinMs} ms`);
+  }
+
+  start(resume: () => void): void {
+    const [proxy, request] = [this.#proxy, this.#request];
+    const { name, service } = this.limit.provider;
+    this.#request = undefined;
+    const client = proxy.view?.client(this.#workload);
+    const serve = client && service && connectorToProvider(proxy, client, { name, ...service, form: "grpc" });
+    if (typeof serve !== "function" || request === undefined) {
+      this.#result = err(`is unavailable: ${serve ?? "the MeshConfig names no usable service"}`);
+      resume();
+      return;
+    }
+    this.#call = new ProviderCall(proxy.deps.http2, (bytes) => {
+      const reply = readReply(proxy.context.responseHead, bytes, false);
+      const message = reply.ok ? messageIn(reply.value) : reply;
+      this.#result = message.ok ? readRlsResponse(message.value) : message;
+      resume();
+    });
+    this.#call.send(serve, request, 0, request.length - EDIT_HEADROOM);
+  }
+
+  cancel(): void {
+    this.#call?.cancel();
+    this.#call = undefined;
+  }
+}
+
+/** The request's earlier check for the RateLimit of this name. */
+export function checkIn(pause: Pause | undefined, name: string): RlsCheck | undefined {
+  for (let at = pause; at !== undefined; at = at.before)
+    if (at instanceof RlsCheck && at.limit.name === name) return at;
+  return undefined;
+}
