@@ -5,8 +5,9 @@
 //   handshake -> write -> the server stays connected for SETTLE_MS -> close_notify -> the server closes
 //
 // A server reads close_notify only after all messages. Any other order of events fails the batch.
-import { isIP } from "node:net";
-import { connect } from "node:tls";
+import { connect as connectTcp, isIP, type Socket } from "node:net";
+import { Duplex } from "node:stream";
+import { connect, type TLSSocket } from "node:tls";
 import type { ClientTls } from "../../io/http-client.ts";
 import { octetCounted, serverOf, syslogHeader } from "./syslog.ts";
 
@@ -24,14 +25,20 @@ export interface SyslogTarget {
 }
 
 /** Resolves once the server has read all lines. After a rejection, it may have any part of them. */
-export async function sendOverTls(
-  { address, facility, tls, signal }: SyslogTarget,
-  lines: readonly string[],
-): Promise<void> {
-  signal.throwIfAborted();
-  const server = serverOf(new URL(address), 6514);
+export async function sendOverTls(target: SyslogTarget, lines: readonly string[]): Promise<void> {
+  target.signal.throwIfAborted();
+  const server = serverOf(new URL(target.address), 6514);
   const name = isIP(server.host) === 0 ? { servername: server.host } : {};
-  const socket = connect({ ...server, ...name, ...tls, rejectUnauthorized: true });
+  const tcp = connectTcp(server);
+  try {
+    const options = { ...server, ...name, ...target.tls, rejectUnauthorized: true };
+    await transfer(tcp, connect({ ...options, socket: streamOf(tcp) }), target, lines);
+  } finally {
+    tcp.on("error", () => undefined).destroy(); // a late error concerns no batch
+  }
+}
+
+async function transfer(tcp: Socket, socket: TLSSocket, { facility, signal }: SyslogTarget, lines: readonly string[]): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   const expire = (): void => reject(new Error("the syslog server does not respond"));
   const abort = (): void => reject(signal.reason);
@@ -41,8 +48,10 @@ export async function sendOverTls(
   const closedEarly = (): void =>
     reject(new Error("the syslog server closed the connection before the end of the batch"));
   signal.addEventListener("abort", abort);
-  socket.on("error", reject).on("close", closedEarly).resume();
-  socket.on("end", () => (isClosing ? resolve() : closedEarly()));
+  tcp.on("error", reject).on("close", closedEarly);
+  tcp.on("end", () => (isClosing ? resolve() : closedEarly()));
+  socket.on("error", reject).resume();
+  socket.on("end", () => isClosing || closedEarly());
   socket.once("secureConnect", () => {
     clearTimeout(deadline);
     deadline = setTimeout(expire, TRANSFER_TIMEOUT_MS);
@@ -63,4 +72,18 @@ export async function sendOverTls(
     signal.removeEventListener("abort", abort);
     socket.destroy();
   }
+}
+
+/**
+ * Hides the TCP socket from the TLS layer, so that it still emits its own events. Deno's TLS socket
+ * reports a reset as an orderly end, which would confirm a batch that a killed server never read.
+ */
+function streamOf(tcp: Socket): Duplex {
+  const stream = new Duplex({
+    read: () => undefined,
+    write: (bytes, _encoding, done) => void tcp.write(bytes, done),
+    final: (done) => void tcp.end(done),
+  });
+  tcp.on("data", (bytes) => stream.push(bytes));
+  return stream.on("error", (cause) => tcp.destroy(cause));
 }
