@@ -59,12 +59,8 @@ export function summaryOf(doc: ResourceDocument): string {
       const { action = "ALLOW", rules = [], ...policy } = specOf(doc, "AuthorizationPolicy");
       return `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`;
     }
-    case "RateLimit": {
-      const { selector, limits = [], external } = specOf(doc, "RateLimit");
-      const rates = limits.map(({ requests, per = "1s" }) => `${requests}/${per}`);
-      if (external !== undefined) rates.push(`limits of ${external.provider.name}`);
-      return `${rates.join(", ")} for ${selected(selector?.matchLabels)}`;
-    }
+    case "RateLimit":
+      return rateLimitText(doc);
     case "ConcurrencyLimit": {
       const { selector, maxRequests = "as many as measured" } = specOf(doc, "ConcurrencyLimit");
       return `${maxRequests} at once for ${selected(selector?.matchLabels)}`;
@@ -159,4 +155,11 @@ function hostsText(workload: ResourceDocument): string {
   const { hosts, hostSelector } = specOf(workload, "Workload");
   const selected = hostSelector && `hosts with ${labelsText(hostSelector.matchLabels)}`;
   return [...hosts, ...(selected ? [selected] : [])].join(", ");
+}
+
+function rateLimitText(doc: ResourceDocument): string {
+  const { selector, limits = [], external } = specOf(doc, "RateLimit");
+  const rates = limits.map(({ requests, per = "1s" }) => `${requests}/${per}`);
+  if (external !== undefined) rates.push(`limits of ${external.provider.name}`);
+  return `${rates.join(", ")} for ${selected(selector?.matchLabels)}`;
 }

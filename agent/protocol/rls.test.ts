@@ -10,7 +10,12 @@ test("a request has valid UTF-8 for every value, because a server would reject i
 
 test("a response yields its body and headers, except framing headers and invalid values", () => {
   const writer = new ProtobufWriter();
-  for (const [field, name, value] of [[3, "X-A", "1"], [3, "content-length", "0"], [4, "x-b", "2"], [4, "x-c", "\r\n"]] as const) {
+  for (const [field, name, value] of [
+    [3, "X-A", "1"],
+    [3, "content-length", "0"],
+    [4, "x-b", "2"],
+    [4, "x-c", "\r\n"],
+  ] as const) {
     const header = writer.open(field);
     writer.text(1, name);
     writer.text(2, value);
@@ -20,11 +25,18 @@ test("a response yields its body and headers, except framing headers and invalid
   writer.number(1, 2);
   const bytes = writer.written;
   expect(readRlsResponse(bytes)).toMatchObject({
-    value: { isOverLimit: true, responseFields: [["x-a", "1"]], requestFields: [["x-b", "2"]], body: "slow down" },
+    value: {
+      isOverLimit: true,
+      responseFields: [["x-a", "1"]],
+      requestFields: [["x-b", "2"]],
+      body: "slow down",
+    },
   });
   for (const end of bytes.keys()) expect(readRlsResponse(bytes.subarray(0, end)).ok).toBe(false);
 });
 
 test("no response makes the reader throw", () => {
-  fc.assert(fc.property(fc.uint8Array({ max: 48, maxLength: 64 }), (bytes) => void readRlsResponse(bytes)));
+  fc.assert(
+    fc.property(fc.uint8Array({ max: 48, maxLength: 64 }), (bytes) => void readRlsResponse(bytes)),
+  );
 });

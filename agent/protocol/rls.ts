@@ -54,12 +54,14 @@ export function readRlsResponse(bytes: Uint8Array): Result<RlsResponse, string> 
   let [code, body] = [0, ""];
   while (reader.next()) {
     if (reader.field === 1) code = reader.number;
-    else if (reader.field === 2 && statuses.length < STATUSES_MAX) statuses.push(readStatus(reader));
+    else if (reader.field === 2 && statuses.length < STATUSES_MAX)
+      statuses.push(readStatus(reader));
     else if (reader.field === 3) toResponse.push(readField(reader));
     else if (reader.field === 4) toRequest.push(readField(reader));
     else if (reader.field === 5) body = reader.text();
   }
-  if (reader.isBroken || (code !== OK && code !== OVER_LIMIT)) return err("sent no valid RateLimitResponse");
+  if (reader.isBroken || (code !== OK && code !== OVER_LIMIT))
+    return err("sent no valid RateLimitResponse");
   return ok({
     isOverLimit: code === OVER_LIMIT,
     limitFields: limitFieldsOf(statuses),

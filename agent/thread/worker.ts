@@ -352,7 +352,10 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       plugins,
       async () => (await import("./plugins/start-plugins.ts")).startPlugins(plane, modules, send),
     ],
-    [rls, async () => rls.install(plane, (await import("../proxy/filters/rls/filter.ts")).rlsFilter)],
+    [
+      rls,
+      async () => rls.install(plane, (await import("../proxy/filters/rls/filter.ts")).rlsFilter),
+    ],
     [quota, async () => void (await quotaTokens.load())],
   ];
   const loadAndServe = (snapshot: Snapshot): void => {

@@ -183,7 +183,10 @@ function workloadRows(workload: LocalWorkload): string[][] {
   const rules = [
     ...authorizationRows(workload.authorization),
     ...(workload.rateLimits ?? []).map((limit) => [limit.name, limitText(limit)]),
-    ...(workload.externalRateLimits ?? []).map(({ name, provider, domain }) => [name, `domain ${domain} of the rate limit service ${provider.name}`]),
+    ...(workload.externalRateLimits ?? []).map(({ name, provider, domain }) => [
+      name,
+      `domain ${domain} of the rate limit service ${provider.name}`,
+    ]),
     ...[workload.concurrencyLimit ?? []].flat().map((limit) => [limit.name, sharesText(limit)]),
   ];
   return [...ports, ...rules.map(([policy = "", text = ""]) => [name, "", "", policy, text])];

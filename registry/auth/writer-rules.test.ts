@@ -231,7 +231,11 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
   ["RequestAuthentication", "{jwtRules: [{issuer: https://id.example.com}]}"],
   ["RequestAuthentication", "{jwtRules: [{issuer: http://169.254.169.254}]}", "spec.jwtRules"],
   ["RequestAuthentication", "{jwtRules: [{jwksUri: http://127.0.0.1:8500/v1}]}", "spec.jwtRules"],
-  ["RateLimit", "{external: {provider: {name: a}, domain: b, descriptors: [{entries: [{key: c, value: d}]}]}}", "spec.external"],
+  [
+    "RateLimit",
+    "{external: {provider: {name: a}, domain: b, descriptors: [{entries: [{key: c, value: d}]}]}}",
+    "spec.external",
+  ],
   ["Sidecar", '{egress: [{hosts: ["./*"]}]}'],
   ["Sidecar", "{ingress: [{port: {number: 22}}]}", "spec.ingress"],
   [

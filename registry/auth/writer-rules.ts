@@ -63,7 +63,10 @@ const RULES: { readonly [K in Exclude<WritableKind, PolicyKind>]: Rule<K> } & {
   UDPRoute: attachedRouteViolations,
   DestinationRule: destinationRuleViolations,
   Sidecar: sidecarViolations,
-  RateLimit: ({ external }) => external ? [["spec.external", "can use up the limits of other namespaces in that service"]] : [],
+  RateLimit: ({ external }) =>
+    external
+      ? [["spec.external", "can use up the limits of other namespaces in that service"]]
+      : [],
   RequestAuthentication: (spec, own) =>
     keyUrlsOf(spec)
       .filter((url) => !own.fetchesKeysFrom(url))

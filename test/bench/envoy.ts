@@ -107,7 +107,10 @@ function cluster({ to }: EnvoyHop) {
 /** Returns the process id. `name` only names the configuration file. */
 export function startEnvoy(program: string, host: HostName, name: string, hop: EnvoyHop): number {
   const config = {
-    static_resources: { listeners: [listener(host, hop)], clusters: [cluster(hop), ...(hop.clusters ?? [])] },
+    static_resources: {
+      listeners: [listener(host, hop)],
+      clusters: [cluster(hop), ...(hop.clusters ?? [])],
+    },
   };
   const path = write(`envoy-${name}.json`, JSON.stringify(config));
   // Envoys on one machine share a memory region unless each has its own base id.

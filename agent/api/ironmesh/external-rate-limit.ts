@@ -17,11 +17,15 @@ const flag = z.literal(true, { error: "must be true, or left out" }).optional();
 
 export const rateLimitProvider = fields({
   ...providerService("rate limit server"),
-  timeout: duration.optional().describe("Time limit of one check. Default 1s. Envoy's default is 20ms."),
+  timeout: duration
+    .optional()
+    .describe("Time limit of one check. Default 1s. Envoy's default is 20ms."),
   failOpen: z
     .boolean()
     .optional()
-    .describe("Admits requests while the service fails, as Envoy does by default. Default false: they get 500."),
+    .describe(
+      "Admits requests while the service fails, as Envoy does by default. Default false: they get 500.",
+    ),
 });
 
 const entry = fields({
@@ -31,7 +35,9 @@ const entry = fields({
     .string()
     .regex(HEADER, { error: "must be the name of a header, :path, :method, :authority or :scheme" })
     .optional()
-    .describe("The value of this request header, or of `:path`, `:method`, `:authority` or `:scheme`."),
+    .describe(
+      "The value of this request header, or of `:path`, `:method`, `:authority` or `:scheme`.",
+    ),
   claim: claimName.optional().describe("The value of this claim of the verified JWT."),
   address: flag.describe("The client's address, like Envoy's `remote_address`."),
   identity: flag.describe("The client's SPIFFE ID."),
@@ -43,29 +49,41 @@ const entry = fields({
 );
 
 const descriptor = fields({
-  to: nonEmptyList(fields({ operation: operation.describe("All specified conditions must match.") }))
+  to: nonEmptyList(
+    fields({ operation: operation.describe("All specified conditions must match.") }),
+  )
     .optional()
     .describe("Requests that have this descriptor. Any entry may match. Default: every request."),
   entries: nonEmptyList(entry)
     .max(8)
-    .describe("A request that lacks the value of an entry omits the whole descriptor, as in Envoy."),
+    .describe(
+      "A request that lacks the value of an entry omits the whole descriptor, as in Envoy.",
+    ),
 });
 
 export const externalRateLimit = fields({
   provider: fields({
-    name: nonEmpty.describe("Name of an `envoyRateLimit` entry in the MeshConfig's `extensionProviders`. If it does not exist, matching requests get 500."),
+    name: nonEmpty.describe(
+      "Name of an `envoyRateLimit` entry in the MeshConfig's `extensionProviders`. If it does not exist, matching requests get 500.",
+    ),
   }).describe("The rate limit service."),
   domain: text.describe("The domain in the service's configuration."),
   descriptors: nonEmptyList(descriptor)
     .max(16)
-    .describe("One check sends all descriptors of a request. A request without any is not checked."),
+    .describe(
+      "One check sends all descriptors of a request. A request without any is not checked.",
+    ),
   dryRun: z
     .boolean()
     .optional()
-    .describe("Admits all requests unchanged, and counts the excess in `ironmesh_rate_limit_dry_run_total`. Default false."),
+    .describe(
+      "Admits all requests unchanged, and counts the excess in `ironmesh_rate_limit_dry_run_total`. Default false.",
+    ),
   responseHeaders: z
     .boolean()
     .optional()
-    .describe("Sets `x-ratelimit-limit`, `-remaining` and `-reset` on every checked response. Default false."),
+    .describe(
+      "Sets `x-ratelimit-limit`, `-remaining` and `-reset` on every checked response. Default false.",
+    ),
 });
 export type ExternalRateLimitSpec = z.infer<typeof externalRateLimit>;

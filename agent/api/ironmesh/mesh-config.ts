@@ -2,7 +2,6 @@
 // MeshConfig, which Istio stores in a ConfigMap or an IstioOperator.
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
 
-import { rateLimitProvider } from "./external-rate-limit.ts";
 import * as z from "zod";
 import { headerFormat } from "../schema/header-text.ts";
 import { across, duration, fields, list, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
@@ -11,6 +10,7 @@ import { logProviders, meshFormat, meshLogFields } from "../telemetry/log-provid
 import { openTelemetryProvider } from "../telemetry/otlp-provider.ts";
 import { HIDDEN_REASON, HIDDEN_VALUE } from "../telemetry/provider-headers.ts";
 import { providerService } from "../telemetry/provider-service.ts";
+import { rateLimitProvider } from "./external-rate-limit.ts";
 
 /** Case-insensitive header name patterns, in AuthorizationPolicy's pattern syntax. */
 const headerNames = nonEmptyList(
@@ -119,7 +119,11 @@ const extensionProvider = fields(
       .describe(
         "An external authorization provider that receives an HTTP request like the client's. 200 allows, 5xx counts as a failure, and any other response is returned to the client.",
       ),
-    envoyRateLimit: rateLimitProvider.optional().describe("Not in Istio. A service with Envoy's rate limit API, for a RateLimit's `external`. Its port must have the protocol GRPC or HTTP2."),
+    envoyRateLimit: rateLimitProvider
+      .optional()
+      .describe(
+        "Not in Istio. A service with Envoy's rate limit API, for a RateLimit's `external`. Its port must have the protocol GRPC or HTTP2.",
+      ),
     prometheus: fields({})
       .optional()
       .describe("The metrics port. The provider `prometheus` is built in."),

@@ -1,7 +1,7 @@
 // Schema of ironmesh.dev/v1 RateLimit, a token-bucket limit on a workload's request rate, in total
 // or per client. Istio has no such kind. Its users configure Envoy's local rate limit filter in an
 // EnvoyFilter. Fields follow AuthorizationPolicy where the meaning is the same.
-import { claimName, externalRateLimit } from "./external-rate-limit.ts";
+
 import * as z from "zod";
 import { parseDuration, parsePeriod } from "../schema/duration.ts";
 import {
@@ -14,6 +14,7 @@ import {
   period,
 } from "../schema/schema-parts.ts";
 import { operation, selector } from "../security/security.ts";
+import { claimName, externalRateLimit } from "./external-rate-limit.ts";
 
 /** Maximum bucket size in tokens, because buckets use 32-bit arithmetic. */
 const BURST_MAX = 1_000_000;
@@ -190,10 +191,15 @@ export const rateLimitSpec = fields({
     )
     .optional()
     .describe("A request passes only if every limit that applies to it has capacity left."),
-  external: externalRateLimit.optional().describe("Checks inbound HTTP requests with Envoy's rate limit service (RLS). Needs the role `admin`."),
+  external: externalRateLimit
+    .optional()
+    .describe(
+      "Checks inbound HTTP requests with Envoy's rate limit service (RLS). Needs the role `admin`.",
+    ),
 }).check(
   across(({ limits, external }, report) => {
-    if ((limits ?? external) === undefined) report("is required, unless `external` is set", "limits");
+    if ((limits ?? external) === undefined)
+      report("is required, unless `external` is set", "limits");
   }),
 );
 export type RateLimitSpec = z.infer<typeof rateLimitSpec>;

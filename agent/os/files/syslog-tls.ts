@@ -38,7 +38,12 @@ export async function sendOverTls(target: SyslogTarget, lines: readonly string[]
   }
 }
 
-async function transfer(tcp: Socket, socket: TLSSocket, { facility, signal }: SyslogTarget, lines: readonly string[]): Promise<void> {
+async function transfer(
+  tcp: Socket,
+  socket: TLSSocket,
+  { facility, signal }: SyslogTarget,
+  lines: readonly string[],
+): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   const expire = (): void => reject(new Error("the syslog server does not respond"));
   const abort = (): void => reject(signal.reason);

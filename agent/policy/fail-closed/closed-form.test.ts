@@ -564,8 +564,17 @@ test("a GatewayClass with an unknown field gets a controller that no host is", (
 });
 
 test("a RateLimit whose external service an agent cannot call allows one request a day", () => {
-  const external = { provider: { name: "a" }, domain: "b", descriptors: [{ entries: [{ key: "c", claim: "d" }] }] };
-  const document = { ...policy({ external }), apiVersion: "ironmesh.dev/v1", kind: "RateLimit" };
+  const external = {
+    provider: { name: "a" },
+    domain: "b",
+    descriptors: [{ entries: [{ key: "c", claim: "d" }] }],
+  };
+  const document = {
+    apiVersion: "ironmesh.dev/v1",
+    kind: "RateLimit",
+    metadata: { name: "a", namespace: "shop" },
+    spec: { external },
+  };
   for (const fields of [/^RateLimit\.external/, /entries\.claim/])
     expect(failClosedForm(document, lacking(fields))?.document?.spec).toEqual({
       limits: [{ name: "unknown-external", requests: 1, per: "24h", burst: 1 }],

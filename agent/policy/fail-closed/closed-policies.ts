@@ -62,14 +62,16 @@ export function closedRateLimit(spec: unknown, reader: DocumentReader, path: Fie
   const known = reader.read(spec, path);
   const at = path.in("limits");
   const { external } = known;
-  const hasExternal = external !== undefined && isExternalKnown(external, reader, path.in("external"));
+  const hasExternal =
+    external !== undefined && isExternalKnown(external, reader, path.in("external"));
   const given = isMapping(spec) ? spec : {};
   const needsLimits = given["limits"] !== undefined || given["external"] === undefined;
   const listed = needsLimits ? reader.nonEmptyList(known["limits"], at) : [];
   const limits = (needsLimits && listed.length === 0 ? [{}] : listed).map((limit, i) =>
     readLimit(limit, reader, at.item(i)),
   );
-  if (given["external"] !== undefined && !hasExternal) limits.push({ name: "unknown-external", ...CLOSED_LIMIT });
+  if (given["external"] !== undefined && !hasExternal)
+    limits.push({ name: "unknown-external", ...CLOSED_LIMIT });
   return {
     ...readSelector(known, reader, path),
     ...(limits.length === 0 ? {} : { limits }),
@@ -87,7 +89,8 @@ function isExternalKnown(external: unknown, reader: DocumentReader, path: FieldP
     return known;
   };
   const { provider, descriptors } = readAll(external, path, "provider", "domain", "descriptors");
-  const listAt = (value: unknown, at: FieldPath) => value === undefined ? [] : reader.nonEmptyList(value, at);
+  const listAt = (value: unknown, at: FieldPath) =>
+    value === undefined ? [] : reader.nonEmptyList(value, at);
   if (provider !== undefined) readAll(provider, path.in("provider"), "name");
   listAt(descriptors, path.in("descriptors")).forEach((descriptor, i) => {
     const at = path.in("descriptors").item(i);

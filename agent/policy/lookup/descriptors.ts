@@ -54,7 +54,9 @@ export function descriptorsOf({ descriptors }: ExternalRateLimit, input: Input):
     if (lists.some(([first]) => first === undefined)) return [];
     const lines = lists.some((values) => values[0] !== values.at(-1)) ? [0, -1] : [0];
     return lines.map((line) =>
-      entries.map(({ key }, i) => [key, (lists[i]?.at(line) ?? "").slice(0, VALUE_CHARS_MAX)] as const),
+      entries.map(
+        ({ key }, i) => [key, (lists[i]?.at(line) ?? "").slice(0, VALUE_CHARS_MAX)] as const,
+      ),
     );
   });
 }

@@ -53,7 +53,10 @@ export function limitFilters(
   };
 }
 
-export const excessCounter = (metrics: SeriesTable, { name, isDryRun }: Pick<RateLimit, "name" | "isDryRun">): Counter =>
+export const excessCounter = (
+  metrics: SeriesTable,
+  { name, isDryRun }: { readonly name: string; readonly isDryRun?: boolean | undefined },
+): Counter =>
   isDryRun
     ? metrics.counter("ironmesh_rate_limit_dry_run_total", { limit: name })
     : metrics.counter("ironmesh_rate_limited_total", { limit: name });

@@ -1,7 +1,13 @@
 // Measures the CPU that a mesh-wide limit adds to a plaintext hop: in the agent and the config
 // server, against Envoy, envoyproxy/ratelimit and Redis. The limit has one bucket, and admits every
 // request. It needs IRONMESH_ENVOY.
-import { envoyRlsCluster, envoyRlsFilter, REDIS_PORT, RLS_HEALTH_URL, rlsCommands } from "../../support/policy/rate-limit-service.ts";
+import {
+  envoyRlsCluster,
+  envoyRlsFilter,
+  REDIS_PORT,
+  RLS_HEALTH_URL,
+  rlsCommands,
+} from "../../support/policy/rate-limit-service.ts";
 import { cpuMicros } from "../cpu.ts";
 import { startEnvoy } from "../envoy.ts";
 import { addressOf, answers, DIRECTORY, LOAD_CORE, runToEnd, start, until } from "../hosts.ts";
@@ -73,12 +79,17 @@ export async function quotaCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
 
 /** Returns the hops without and with the limit. The service runs on the config server's host and core. */
 async function startEnvoys(program: string): Promise<Hop[]> {
-  const limit = { key: "generic_key", rate_limit: { unit: "second", requests_per_unit: PER_SECOND } };
+  const limit = {
+    key: "generic_key",
+    rate_limit: { unit: "second", requests_per_unit: PER_SECOND },
+  };
   // Pipelining on one connection batches the service's calls to Redis.
   const settings = ["REDIS_PIPELINE_WINDOW=150us", "REDIS_POOL_SIZE=1"];
-  const servers = rlsCommands(`${DIRECTORY}/rls`, [{ domain: "bench", descriptors: [limit] }], settings).map(
-    (command) => start("b", command, { core: LOAD_CORE }).pid ?? Number.NaN,
-  );
+  const servers = rlsCommands(
+    `${DIRECTORY}/rls`,
+    [{ domain: "bench", descriptors: [limit] }],
+    settings,
+  ).map((command) => start("b", command, { core: LOAD_CORE }).pid ?? Number.NaN);
   await until("the rate limit service", () => answers("b", RLS_HEALTH_URL));
   const limited = {
     filters: [envoyRlsFilter("bench", [[{ generic_key: { descriptor_value: "all" } }]])],
@@ -86,8 +97,16 @@ async function startEnvoys(program: string): Promise<Hop[]> {
   };
   const hops = [{}, limited].map((more, i) => {
     const [address, port] = [addressOf("a"), FIRST_PORT + i];
-    const pid = startEnvoy(program, "a", `quota-${i}`, { port, to: { address, port: BACKEND_PORT }, ...more });
-    return { url: `http://${address}:${port}/1k`, uid: CLIENT_UID, pids: more === limited ? [pid, ...servers] : [pid] };
+    const pid = startEnvoy(program, "a", `quota-${i}`, {
+      port,
+      to: { address, port: BACKEND_PORT },
+      ...more,
+    });
+    return {
+      url: `http://${address}:${port}/1k`,
+      uid: CLIENT_UID,
+      pids: more === limited ? [pid, ...servers] : [pid],
+    };
   });
   for (const { url } of hops) await until(url, () => answers("a", url));
   return hops;
@@ -99,7 +118,8 @@ async function expectCounted(): Promise<void> {
   if (waits === 0) throw new Error("the agent fetched no tokens");
   const query = `exec 3<>/dev/tcp/127.0.0.1/${REDIS_PORT}; printf 'INFO commandstats\\nQUIT\\n' >&3; cat <&3`;
   const commands = runToEnd("b", ["bash", "-c", query], { core: LOAD_CORE });
-  if (!commands.includes("cmdstat_incrby")) throw new Error("the rate limit service counted nothing");
+  if (!commands.includes("cmdstat_incrby"))
+    throw new Error("the rate limit service counted nothing");
 }
 
 function cpuOf({ url, uid, pids }: Hop, seconds: number): number {

@@ -4,7 +4,13 @@ import { afterAll, beforeAll, expect } from "bun:test";
 import { type ChildProcess, execFileSync } from "node:child_process";
 import { fullTierTest, isFullTier } from "../../support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { envoyRlsCluster, envoyRlsFilter, RLS_HEALTH_URL, RLS_PORT, rlsCommands } from "../../support/policy/rate-limit-service.ts";
+import {
+  envoyRlsCluster,
+  envoyRlsFilter,
+  RLS_HEALTH_URL,
+  RLS_PORT,
+  rlsCommands,
+} from "../../support/policy/rate-limit-service.ts";
 import { Mesh } from "../support/mesh.ts";
 
 const can = isFullTier && (await canRun("a rate limit service"));
@@ -15,14 +21,20 @@ let mesh: Mesh;
 let service: ChildProcess | undefined;
 
 /** Long windows, because the counters restart at a window's end. */
-const per = (requests: number, unit = "year", name?: string) => ({ rate_limit: { unit, requests_per_unit: requests, name } });
+const per = (requests: number, unit = "year", name?: string) => ({
+  rate_limit: { unit, requests_per_unit: requests, name },
+});
 const LIMITS = [
   { key: "user", ...per(2, "month", "users") },
   { key: "user", value: "free", rate_limit: { unlimited: true } },
   { key: "user", value: "banned", ...per(0) },
   { key: "user", value: "trial", shadow_mode: true, ...per(1) },
   { key: "path", value: "/status/200?a", descriptors: [{ key: "remote_address", ...per(3) }] },
-  { key: "generic_key", value: "all", descriptors: [{ key: "method", value: "PUT", ...per(1, "week") }] },
+  {
+    key: "generic_key",
+    value: "all",
+    descriptors: [{ key: "method", value: "PUT", ...per(1, "week") }],
+  },
 ];
 
 const resources = (provider = "timeout: 5s", more = "") => `
@@ -52,7 +64,9 @@ spec:
 `;
 
 function envoyConfig(): string {
-  const header = (key: string, name: string) => ({ request_headers: { descriptor_key: key, header_name: name } });
+  const header = (key: string, name: string) => ({
+    request_headers: { descriptor_key: key, header_name: name },
+  });
   const actions = [
     [header("user", "x-user")],
     [header("path", ":path"), { remote_address: {} }],
@@ -66,18 +80,26 @@ function envoyConfig(): string {
       stat_prefix: "http",
       use_remote_address: true,
       route_config: { virtual_hosts: [{ name: "all", domains: ["*"], routes }] },
-      http_filters: [...filters, { name: "router", typed_config: { "@type": `${TYPES}.http.router.v3.Router` } }],
+      http_filters: [
+        ...filters,
+        { name: "router", typed_config: { "@type": `${TYPES}.http.router.v3.Router` } },
+      ],
     };
     const address = { socket_address: { address: ADDRESS.c, port_value: port } };
     return { address, filter_chains: [{ filters: [{ name: "http", typed_config: http }] }] };
   };
-  const filter = envoyRlsFilter("envoy", actions, { enable_x_ratelimit_headers: "DRAFT_VERSION_03" });
+  const filter = envoyRlsFilter("envoy", actions, {
+    enable_x_ratelimit_headers: "DRAFT_VERSION_03",
+  });
   const app = listener(8591, { direct_response: { status: 200 } });
   const endpoints = [{ lb_endpoints: [{ endpoint: { address: app.address } }] }];
   return JSON.stringify({
     static_resources: {
       listeners: [app, listener(8590, { route: { cluster: "app" } }, filter)],
-      clusters: [envoyRlsCluster(ADDRESS.c), { name: "app", load_assignment: { cluster_name: "app", endpoints } }],
+      clusters: [
+        envoyRlsCluster(ADDRESS.c),
+        { name: "app", load_assignment: { cluster_name: "app", endpoints } },
+      ],
     },
   });
 }
@@ -93,7 +115,10 @@ beforeAll(async () => {
     [envoy, "--config-yaml", envoyConfig(), "--concurrency", "1", "--disable-hot-restart"],
   ].map((command, i) => hosts.spawn("c", command, { uid: 0, log: `peer-${i}` }));
   for (const url of [RLS_HEALTH_URL, ENVOY])
-    await eventually(url, async () => (await hosts.run("c", ["curl", "-f", url], { uid: 0 })).code === 0);
+    await eventually(
+      url,
+      async () => (await hosts.run("c", ["curl", "-f", url], { uid: 0 })).code === 0,
+    );
   await mesh.apply(resources());
 });
 afterAll(() => mesh?.down());
@@ -106,7 +131,9 @@ async function both(args: readonly string[], query = ""): Promise<string> {
   const [own, peer] = await Promise.all(
     [OURS, ENVOY].map(async (base) => {
       const { code, body } = await mesh.curl("-i", ...args, `${base}/status/200${query}`);
-      const fields = (body.toLowerCase().match(/^(?:\S*ratelimit\S*|grpc-status|retry-after): .*/gm) ?? []).sort();
+      const fields = (
+        body.toLowerCase().match(/^(?:\S*ratelimit\S*|grpc-status|retry-after): .*/gm) ?? []
+      ).sort();
       const reset = Number(/x-ratelimit-reset: (\d+)/.exec(body)?.[1] ?? 0);
       return { code, reset, fields: fields.map((one) => one.replace(/reset: \d+/, "reset")) };
     }),
@@ -138,7 +165,10 @@ test("statuses and headers equal Envoy's", async () => {
 });
 
 test("a client cannot leave its limit with a further header line", async () => {
-  for (const users of [["free", "banned"], ["banned", "free"]])
+  for (const users of [
+    ["free", "banned"],
+    ["banned", "free"],
+  ])
     expect((await ours(...as(...users))).code).toBe("429");
 });
 

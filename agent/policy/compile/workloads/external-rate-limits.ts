@@ -52,13 +52,21 @@ function compileEntry({ key, value, header, claim, address }: EntrySpec): Descri
   return { key, is: address ? "address" : "identity" };
 }
 
-function compileProvider(title: string, name: string, inputs: FilterInputs): ExternalRateLimit["provider"] {
+function compileProvider(
+  title: string,
+  name: string,
+  inputs: FilterInputs,
+): ExternalRateLimit["provider"] {
   const [config] = inputs.sources.MeshConfig;
   const spec = config?.spec.extensionProviders?.find((one) => one.name === name)?.envoyRateLimit;
   const service = spec
     ? findProviderPort(spec, inputs.mesh.rootNamespace, inputs, true)
     : "is not an `envoyRateLimit` provider in the MeshConfig's `extensionProviders`";
-  const settings = { name, timeoutMs: durationMs(spec?.timeout ?? "1s"), failsOpen: spec?.failOpen === true };
+  const settings = {
+    name,
+    timeoutMs: durationMs(spec?.timeout ?? "1s"),
+    failsOpen: spec?.failOpen === true,
+  };
   if (typeof service !== "string") return { ...settings, service };
   const reason = `${JSON.stringify(name)} ${service}, so every check fails`;
   inputs.problems.warn(title, "spec.external.provider.name", reason);
@@ -69,12 +77,15 @@ function compileProvider(title: string, name: string, inputs: FilterInputs): Ext
 function providerPorts(inputs: FilterInputs): number[] {
   const { sources, mesh, hosts, inboundPorts } = inputs;
   return (sources.MeshConfig[0]?.spec.extensionProviders ?? []).flatMap((provider) => {
-    const spec = provider.envoyRateLimit ?? provider.envoyExtAuthzGrpc ?? provider.envoyExtAuthzHttp;
+    const spec =
+      provider.envoyRateLimit ?? provider.envoyExtAuthzGrpc ?? provider.envoyExtAuthzHttp;
     const found = spec && findProviderPort(spec, mesh.rootNamespace, inputs, false);
     if (typeof found !== "object") return [];
     const service = hosts.find(found.host, "");
     return inboundPorts
-      .filter(({ services }) => services.some((one) => one.service === service && one.port === found.port))
+      .filter(({ services }) =>
+        services.some((one) => one.service === service && one.port === found.port),
+      )
       .map(({ appPort }) => appPort);
   });
 }

@@ -1,6 +1,5 @@
 // Compiles this host's workloads: their process selectors, inbound ports and access policies.
 
-import { compileExternalRateLimits } from "./external-rate-limits.ts";
 import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
 import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
 import { isUdpPort } from "../../../api/schema/port-protocol.ts";
@@ -29,6 +28,7 @@ import type { ServiceSource } from "../services/services.ts";
 import { compileAuthorization } from "./authorization.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
+import { compileExternalRateLimits } from "./external-rate-limits.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { compilePlugins } from "./plugins.ts";
 import {

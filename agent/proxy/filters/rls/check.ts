@@ -59,7 +59,8 @@ export class RlsCheck implements Pause {
     const { name, service } = this.limit.provider;
     this.#request = undefined;
     const client = proxy.view?.client(this.#workload);
-    const serve = client && service && connectorToProvider(proxy, client, { name, ...service, form: "grpc" });
+    const serve =
+      client && service && connectorToProvider(proxy, client, { name, ...service, form: "grpc" });
     if (typeof serve !== "function" || request === undefined) {
       this.#result = err(`is unavailable: ${serve ?? "the MeshConfig names no usable service"}`);
       resume();

@@ -33,11 +33,29 @@ spec:
 
 for (const [name, provider, path, status, failed] of [
   ["a silent service fails closed", `envoyRateLimit: { ${SERVICE} }`, "/a", 500, 1],
-  ["a silent service can fail open", `envoyRateLimit: { ${SERVICE}, failOpen: true }`, "/a", 200, 1],
-  ["a missing service can fail open", "envoyRateLimit: { service: no.test, port: 1, failOpen: true }", "/a", 200, 1],
+  [
+    "a silent service can fail open",
+    `envoyRateLimit: { ${SERVICE}, failOpen: true }`,
+    "/a",
+    200,
+    1,
+  ],
+  [
+    "a missing service can fail open",
+    "envoyRateLimit: { service: no.test, port: 1, failOpen: true }",
+    "/a",
+    200,
+    1,
+  ],
   ["a provider of another kind fails closed", "prometheus: {}", "/a", 500, 1],
   ["a request without descriptors is not checked", "prometheus: {}", "/b", 200, 0],
-  ["a provider's own port is not checked", "envoyRateLimit: { service: default/server, port: 80 }", "/a", 200, 0],
+  [
+    "a provider's own port is not checked",
+    "envoyRateLimit: { service: default/server, port: 80 }",
+    "/a",
+    200,
+    0,
+  ],
 ] as const)
   test(name, () => {
     const mesh = new DocumentMesh("");
@@ -60,7 +78,11 @@ test("a descriptor has claims, the identity and bounded values, or is omitted wi
   const request = { ...headers, method: "GET", path: "/a", authority: "", scheme: "http", user };
   const of = (identity?: string) =>
     server.workloads[0]?.externalRateLimits?.flatMap((limit) =>
-      descriptorsOf(limit, { caller: { identity, address: "" }, destination: { port: 80, address: "" }, request }).map(Object.fromEntries),
+      descriptorsOf(limit, {
+        caller: { identity, address: "" },
+        destination: { port: 80, address: "" },
+        request,
+      }).map(Object.fromEntries),
     );
   expect([of("me"), of()]).toEqual([[{ c: "gold", i: "me", h: "x".repeat(2_048) }], []]);
 });

@@ -4,7 +4,12 @@ import { KeyedRateLimiter } from "../../../base/keyed-rate-limiter.ts";
 import { descriptorsOf, type ExternalRateLimit } from "../../../policy/lookup/descriptors.ts";
 import { ProtobufWriter } from "../../../protocol/protobuf/writer.ts";
 import { writeRlsRequest } from "../../../protocol/rls.ts";
-import type { FilterRequest, FilterResponse, HeaderMutation, HttpFilter } from "../../context/http-filter.ts";
+import type {
+  FilterRequest,
+  FilterResponse,
+  HeaderMutation,
+  HttpFilter,
+} from "../../context/http-filter.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
 import type { Pause } from "../../http/paused-request.ts";
 import { NO_RETRY_FIELD } from "../../http/request/denial.ts";
@@ -56,13 +61,21 @@ class RlsFilter implements HttpFilter<HeaderMutation> {
 
   #startCheck(limit: ExternalRateLimit, request: FilterRequest): Pause | undefined {
     const { caller, inbound, view, pause: before } = request;
-    const descriptors = descriptorsOf(limit, { caller, destination: inbound.reached, request: view });
+    const descriptors = descriptorsOf(limit, {
+      caller,
+      destination: inbound.reached,
+      request: view,
+    });
     if (descriptors.length === 0) return undefined;
     const message = writeRlsRequest(stateOf(this.#proxy).writer, limit.domain, descriptors);
     return new RlsCheck({ limit, workload: inbound.at.workload, message, before }, this.#proxy);
   }
 
-  #enforce(limit: ExternalRateLimit, { result }: RlsCheck, request: FilterRequest): LocalReply | undefined {
+  #enforce(
+    limit: ExternalRateLimit,
+    { result }: RlsCheck,
+    request: FilterRequest,
+  ): LocalReply | undefined {
     if (limit.isDryRun) return undefined;
     if (!result.ok) {
       if (limit.provider.failsOpen) return undefined;
@@ -84,7 +97,9 @@ class RlsFilter implements HttpFilter<HeaderMutation> {
     const { metrics, log } = this.#proxy.deps;
     const { name: provider } = limit.provider;
     const verdict = result.ok && result.value.isOverLimit ? "over_limit" : "ok";
-    metrics.counter("ironmesh_rls_checks_total", { provider, result: result.ok ? verdict : "failed" }).add();
+    metrics
+      .counter("ironmesh_rls_checks_total", { provider, result: result.ok ? verdict : "failed" })
+      .add();
     if (verdict === "over_limit") excessCounter(metrics, limit).add();
     if (!result.ok && stateOf(this.#proxy).warnings.take(provider) === 0)
       log.warn(`rate limit check failed: the provider ${result.error}`, {
