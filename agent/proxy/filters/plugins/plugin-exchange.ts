@@ -123,7 +123,8 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   takeInterruption(): LocalReply | undefined {
     const { interruption } = this.pipeline;
     const denial = this.#response?.denial;
-    if (denial && interruption?.is === "reply" && interruption.reply.status < 300) return denial;
+    const reply = interruption?.is === "reply" ? interruption.reply : undefined;
+    if (denial && reply && (reply.status < 300 || reply.grpcStatus === 0)) return denial;
     return interruption && this.attribute(replyFor(interruption), interruption.by);
   }
 

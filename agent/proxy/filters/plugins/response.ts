@@ -122,7 +122,7 @@ export class FilteredResponse {
     const message = this.#pipeline.response;
     const { value, spelling } = this.#headers.fields[0] as Field;
     const wanted = spelling === undefined ? Number(value) : this.#status;
-    const status = this.denial !== undefined && wanted < 300 ? this.#status : wanted;
+    const status = this.denial === undefined ? wanted : this.#keepDenied(wanted);
     const declared = this.#headers.values("content-length")[0];
     const hasBody = !isHead && status !== 204 && status !== 304;
     const framing = hasBody ? framingOf(message, declared, this.#received) : NO_BODY;
@@ -139,6 +139,15 @@ export class FilteredResponse {
     exchange.status = status;
     exchange.responseBytes += sent;
     return true;
+  }
+
+  /** Returns the status. Restores a gRPC denial's own status, because its HTTP status is 200. */
+  #keepDenied(wanted: number): number {
+    const headers = this.#headers;
+    const own = headers.received.find(({ name }) => name === "grpc-status");
+    const isError = headers.values("grpc-status").every((one) => /^[1-9]\d?$/.test(one));
+    if (own !== undefined && !isError) headers.set(own.name, own.value);
+    return wanted < 300 ? this.#status : wanted;
   }
 
   /** Edits the received bytes, if the body is still in them. Returns the number sent, or -1. */

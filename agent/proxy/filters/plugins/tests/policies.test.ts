@@ -154,3 +154,9 @@ test("a plug-in that removes names with underscores keeps the headers that they 
   );
   expect((await get("/", "x_tenant: b\r\n")).app.match(/x.tenant.*/g)).toEqual(["x-tenant: a"]);
 });
+
+test("a plug-in cannot give a denied gRPC call the status OK", async () => {
+  const get = await hostWith(DENY_ADMIN, plugin("STATS", "", 'headers:replace("grpc-status", 0)'));
+  const { response } = await get("/admin", "content-type: application/grpc\r\n");
+  expect(response.match(/grpc-status: .*/g)).toEqual(["grpc-status: 7"]);
+});
