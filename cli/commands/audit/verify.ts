@@ -48,7 +48,7 @@ export const addAuditVerify: AddCommand = (audit, cli) => {
   examples(withServer(checkpoint), "meshctl audit checkpoint > checkpoint.jsonl");
   const command = audit
     .command("verify")
-    .summary("check the audit logs against stored checkpoints")
+    .summary("compare the audit logs with stored checkpoints")
     .description(
       "Hashes every record of the server, and compares the result with all checkpoints and records in the files. Exits with 1 unless the server's logs extend them.",
     )
