@@ -11,6 +11,7 @@ import type { Timer } from "../../base/clock.ts";
 import { codeOf, messageOf } from "../../base/errors.ts";
 import { Serial } from "../../base/serial.ts";
 import { createEmptyFiles, namesIn, removeDrafts, removeFiles } from "../../io/atomic-file.ts";
+import { collectGarbage } from "../../os/sys/memory.ts";
 import { Deliveries, type DeliveriesDeps } from "./deliveries.ts";
 import { DiskBuffer } from "./disk-buffer.ts";
 import type { SinkConfig } from "./sinks.ts";
@@ -18,6 +19,8 @@ import type { SinkConfig } from "./sinks.ts";
 const WRITE_INTERVAL_MS = 1_000;
 const CHUNK_CHARS = 524_288;
 const BUFFER_MEGABYTES = 256;
+/** Chunks outlive minor collections. Without full ones, a busy agent held up to 90 MB more. */
+const COLLECT_AFTER_CHARS = 4 << 20;
 
 interface CallExportConfig extends SinkConfig {
   readonly stateDir: string;
@@ -38,6 +41,7 @@ export class CallExport {
   readonly #serial = new Serial();
   #settings: AuditSettings | undefined;
   #isServing = false;
+  #uncollectedChars = 0;
   #marker: string | undefined;
   #timer: Timer | undefined;
 
@@ -87,6 +91,10 @@ export class CallExport {
     const tick = async (): Promise<void> => {
       await this.#write(this.#settings === undefined);
       if (this.#timer !== timer) return;
+      if (this.#uncollectedChars >= COLLECT_AFTER_CHARS) {
+        this.#uncollectedChars = 0;
+        collectGarbage();
+      }
       if (this.#settings === undefined) this.#timer = undefined;
       else this.#schedule(WRITE_INTERVAL_MS);
     };
@@ -136,6 +144,7 @@ export class CallExport {
   #endChunk(owner: string): void {
     const { text = "", count = 0 } = this.#recent.get(owner) ?? {};
     this.#recent.delete(owner);
+    this.#uncollectedChars += text.length;
     for (const { name } of this.#settings?.sinks ?? [])
       this.#bufferOf(name).add(owner, text, count);
   }
