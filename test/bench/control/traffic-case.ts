@@ -93,7 +93,7 @@ export async function traffic(
  * In production, servers and operators have their own machines. Here each would otherwise get the
  * CPU share of one agent. The servers inherit the priority.
  */
-function raisePriority(): void {
+export function raisePriority(): void {
   try {
     setPriority(-20);
   } catch (cause) {

@@ -2,7 +2,8 @@
 import { connect, type Socket } from "node:net";
 
 export const GATEWAY_PORT = 8_800;
-/** Beyond this many requests at once, further ones are pipelined. */
+/** Requests that are due together share a write, so that the generator keeps up on a small machine. */
+const PIPELINED_MAX = 8;
 const CONNECTIONS = 16;
 
 interface Connection {
@@ -13,6 +14,7 @@ interface Connection {
 export class GatewayClient {
   readonly #address: string;
   readonly #connections: (Connection | undefined)[] = [];
+  readonly #unsent: Connection["waiting"] = [];
   #next = 0;
 
   constructor(address: string) {
@@ -21,10 +23,17 @@ export class GatewayClient {
 
   /** The status is 0 if the connection closes first. */
   send(onStatus: (status: number) => void): void {
-    const index = this.#next++ % CONNECTIONS;
-    const connection = this.#connections[index] ?? this.#open(index);
-    connection.waiting.push(onStatus);
-    connection.socket.write("GET / HTTP/1.1\r\nhost: api.test\r\n\r\n");
+    if (this.#unsent.push(onStatus) === 1) queueMicrotask(() => this.#flush());
+  }
+
+  #flush(): void {
+    while (this.#unsent.length > 0) {
+      const batch = this.#unsent.splice(0, PIPELINED_MAX);
+      const index = this.#next++ % CONNECTIONS;
+      const connection = this.#connections[index] ?? this.#open(index);
+      connection.waiting.push(...batch);
+      connection.socket.write("GET / HTTP/1.1\r\nhost: api.test\r\n\r\n".repeat(batch.length));
+    }
   }
 
   #open(index: number): Connection {

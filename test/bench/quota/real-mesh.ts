@@ -17,7 +17,7 @@ import { ownResolver } from "../control/network.ts";
 import { inLanes } from "../control/prepared-mesh.ts";
 import { RealHost } from "../control/real-host.ts";
 import { Server } from "../control/server.ts";
-import { tokenForAll } from "../control/traffic-case.ts";
+import { raisePriority, tokenForAll } from "../control/traffic-case.ts";
 import { GATEWAY_PORT, GatewayClient } from "./gateway-load.ts";
 
 const PATIENCE_MS = 60_000;
@@ -71,6 +71,7 @@ export class RealMesh {
     const first = await new Server([meshctl], stateDir).start();
     await first.operate("POST", "/v1/apply", { documents: DOCUMENTS });
     await first.stop("SIGTERM");
+    raisePriority();
     const { servers } = await startConsulServers(
       { name: "now", meshctl: [meshctl], directory },
       { stateDir },
@@ -180,7 +181,7 @@ export class RealMesh {
     for (let atMs = 0; atMs < seconds * 1_000; atMs = performance.now() - startMs) {
       hoarder?.send(JSON.stringify([{ ...GREEDY, limit: name }]));
       for (let count = due(atMs); count > 0; count--) send(atMs);
-      await setTimeout(2);
+      await setTimeout(5);
     }
     hoarder?.close();
     await disturbed;
