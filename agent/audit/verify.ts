@@ -5,6 +5,7 @@ import {
   AUDIT_RECORDS_RETAINED,
   type AuditLogName,
   parseAuditJson,
+  type TreeState,
 } from "../api/operator/audit.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import type { Checkpoint } from "./checkpoint.ts";
@@ -95,6 +96,16 @@ export function countDropped({ before }: RetainedTree, { checkpoints, leaves }: 
   return count;
 }
 
+/** Removes the last subtrees whose records are all exported, so that the rebuild hashes those too. */
+function withoutExported(tree: TreeState, { leaves }: Evidence): TreeState {
+  let first = tree.size;
+  while (first > 0 && leaves.has(first - 1)) first--;
+  let { size, subtrees } = tree;
+  for (let width = 1; size - width >= first; width *= 2)
+    if (size % (2 * width) !== 0) [size, subtrees] = [size - width, subtrees.slice(0, -1)];
+  return { size, subtrees };
+}
+
 /** Rebuilds the tree from the oldest known state. Exported records replace the dropped ones. */
 function compareRoots(
   { before, leaves }: RetainedTree,
@@ -102,7 +113,7 @@ function compareRoots(
   evidence: Evidence,
 ): string | undefined {
   const states = [before, ...checkpoints.map(({ tree }) => tree)].sort((a, b) => a.size - b.size);
-  let tree = states[0] ?? before;
+  let tree = withoutExported(states[0] ?? before, evidence);
   for (const state of states) {
     while (tree.size < state.size) {
       const [exported] = evidence.leaves.get(tree.size) ?? [];
