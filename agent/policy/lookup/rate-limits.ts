@@ -11,6 +11,8 @@ import { type RequestView, repeatedValues } from "../request-view.ts";
 
 /** Only this much of a value distinguishes clients, because hashing time grows with length. */
 const VALUE_CHARS_MAX = 256;
+/** The end of a longer value also counts, because the JWTs of one issuer start alike. */
+const END_CHARS = 64;
 
 /** The lines of a bucket's key, in order. */
 export const KEY_PARTS = ["identity", "address", "claim", "issuer", "header"] as const;
@@ -33,8 +35,11 @@ export function bucketKey(limit: RateLimit, input: AuthzInput): string {
 
 const ISSUER = ["iss"];
 
-const line = (value: string | undefined): string =>
-  value === undefined ? "" : `=${value.slice(0, VALUE_CHARS_MAX)}`;
+function line(value: string | undefined): string {
+  if (value === undefined) return "";
+  if (value.length <= VALUE_CHARS_MAX + END_CHARS) return `=${value}`;
+  return `=${value.slice(0, VALUE_CHARS_MAX)}${value.slice(-END_CHARS)}`;
+}
 
 /** A claim of the verified token. Undefined unless it is a number, or a string of one line. */
 export function claimText(user: EndUser | undefined, path: readonly string[]): string | undefined {

@@ -190,3 +190,9 @@ test.each([
 ])("a limit with %s is rejected", (fields, reason) => {
   expect(() => compileDocuments(policy(`requests: 1, ${fields}`))).toThrow(reason);
 });
+
+test.each(["HOST", "MESH"])("scope %s separates long tokens by their signatures", async (scope) => {
+  const { codes } = limited(policy(`scope: ${scope}, requests: 1, by: { header: k }`));
+  const fields = ["a", "b", "a"].map((end) => `k: ${"x".repeat(600)}.${end}`);
+  expect(await codes(fields)).toBe("200 200 429");
+});
