@@ -24,21 +24,19 @@ export class RequestIds {
 
   /** Writes a complete header field with a new id to out[at..]. Returns the end offset. */
   write(out: Uint8Array, at: number): number {
-    const field = this.#field;
+    const field = this.next();
+    out.set(field, at);
+    return at + field.length;
+  }
+
+  /** Returns a complete header field with a new id. The next id overwrites it. */
+  next(): Uint8Array {
     this.#writeDigits(0, 4, this.#random.int32());
     // The first digit of the third group is version 4, and that of the fourth begins with the bits 10 of the variant.
     this.#writeDigits(14, 9, (this.#random.int32() & ~0xf) | 0x4);
     this.#writeDigits(19, 24, (this.#random.int32() & ~0xc) | 0x8);
     this.#writeDigits(28, 32, this.#random.int32());
-    out.set(field, at);
-    return at + field.length;
-  }
-
-  /** Like write(), into new memory. */
-  newField(): Uint8Array {
-    const field = new Uint8Array(this.#field.length);
-    this.write(field, 0);
-    return field;
+    return this.#field;
   }
 
   /** Four digits at each of two offsets of the id. The lowest bits make the digit at `first`. */

@@ -14,6 +14,15 @@ export interface Field {
   readonly spelling: string | undefined;
 }
 
+/** The fields with which a message has arrived. */
+export interface ReceivedFields {
+  readonly length: number;
+  valuesOf(name: string): readonly string[];
+  list(): readonly Field[];
+  /** No other call follows. */
+  release(): void;
+}
+
 export type Section = "request" | "response" | "trailers";
 
 /** The agent frames each message itself, and handles the hop. */
@@ -44,16 +53,16 @@ const SINGLE: Readonly<Record<Section, ReadonlyMap<string, RegExp>>> = {
   trailers: new Map(),
 };
 /** Bounds the cost of a lookup. The limits of a forwarded head apply later. */
-const ADDED_FIELDS_MAX = 128;
-const NO_TEXTS: readonly string[] = [];
+const CHANGES_MAX = 256;
+export const NO_TEXTS: readonly string[] = [];
+export const NO_FIELDS: readonly Field[] = [];
 
 /** CGI, WSGI and PHP read `x_user` as `x-user`, so a reserved name covers all such spellings. */
 export const foldName = (name: string): string => name.replace(/[^a-z0-9]/g, "-");
 
 export class MessageHeaders implements HeaderMap {
-  /** The fields before any change. */
-  readonly received: readonly Field[];
-  fields: readonly Field[];
+  /** The fields that plug-ins have written, with pseudo-headers. */
+  added = NO_FIELDS;
   /** The names that were removed or replaced, also if the message had no such field. */
   removed = NO_TEXTS;
   /**
@@ -61,34 +70,61 @@ export class MessageHeaders implements HeaderMap {
    * the client's value that the plug-in meant to replace.
    */
   isInvalid = false;
+  #source: ReceivedFields;
+  #received: readonly Field[] | undefined;
   readonly #section: Section;
   readonly #reserved: readonly string[];
   /** The size of the fields that plug-ins have written. */
   #addedBytes = 0;
 
   /** `reserved` has further names that only the agent may write, in the form of foldName(). */
-  constructor(section: Section, fields: readonly Field[], reserved = NO_TEXTS) {
+  constructor(section: Section, fields: ReceivedFields | readonly Field[], reserved = NO_TEXTS) {
     this.#section = section;
-    this.received = fields;
-    this.fields = fields;
+    this.#source = "list" in fields ? fields : listed(fields);
     this.#reserved = reserved;
   }
 
+  /** The fields before any change. */
+  get received(): readonly Field[] {
+    this.#received ??= this.#source.list();
+    return this.#received;
+  }
+
+  /** The fields after all changes. Pseudo-headers keep their positions. */
+  get fields(): readonly Field[] {
+    const { added, removed } = this;
+    const kept = this.received.flatMap((one) => {
+      if (!removed.includes(one.name)) return one;
+      return isPseudo(one) ? added.filter(({ name }) => name === one.name) : [];
+    });
+    return [...kept, ...added.filter((one) => !isPseudo(one))];
+  }
+
+  get isChanged(): boolean {
+    return this.added.length > 0 || this.removed.length > 0;
+  }
+
   get size(): number {
-    return this.fields.length;
+    return this.removed.length > 0 ? this.fields.length : this.#source.length + this.added.length;
   }
 
   values(given: string): readonly string[] {
     const name = this.#resolve(given);
-    const { fields } = this;
-    let values: string[] | undefined;
-    for (let i = 0; i < fields.length; i++) {
-      const field = fields[i] as Field;
-      if (field.name !== name) continue;
-      if (values === undefined) values = [field.value];
-      else values.push(field.value);
-    }
-    return values ?? NO_TEXTS;
+    return valuesIn(
+      this.added,
+      name,
+      this.isRemoved(name) ? NO_TEXTS : this.#source.valuesOf(name),
+    );
+  }
+
+  isRemoved(name: string): boolean {
+    return this.removed.length > 0 && this.removed.includes(name);
+  }
+
+  /** Frees the received fields' memory for another message. They then read as absent. */
+  release(): void {
+    this.#source.release();
+    this.#source = RELEASED;
   }
 
   entries(): readonly HeaderField[] {
@@ -97,7 +133,7 @@ export class MessageHeaders implements HeaderMap {
 
   add(given: string, value: string): boolean {
     const name = this.#resolve(given);
-    if (SINGLE[this.#section].has(name)) return this.set(name, value);
+    if (this.#formOf(name) !== undefined) return this.set(name, value);
     if (!this.#isWritable(name)) return false;
     if (!this.#accepts(name, value)) return this.#invalidate();
     this.#append(name, value);
@@ -106,17 +142,12 @@ export class MessageHeaders implements HeaderMap {
 
   set(given: string, value: string): boolean {
     const name = this.#resolve(given);
-    const form = SINGLE[this.#section].get(name);
+    const form = this.#formOf(name);
     if (form === undefined && !this.#isWritable(name)) return false;
     if (form?.test(value) === false || !this.#accepts(name, value) || !this.#noteRemoved(name))
       return this.#invalidate();
-    if (name.startsWith(":")) {
-      const field = { name, value, spelling: undefined };
-      this.fields = this.fields.map((one) => (one.name === name ? field : one));
-    } else {
-      this.#drop(name);
-      this.#append(name, value);
-    }
+    this.#drop(name);
+    this.#append(name, value);
     return true;
   }
 
@@ -133,6 +164,12 @@ export class MessageHeaders implements HeaderMap {
     return name === "host" && this.#section === "request" ? ":authority" : name;
   }
 
+  #formOf(name: string): RegExp | undefined {
+    return name.startsWith(":") || name === "content-length"
+      ? SINGLE[this.#section].get(name)
+      : undefined;
+  }
+
   #isWritable(name: string): boolean {
     const folded = writableNames.get(name) ?? checkName(name);
     if (folded === undefined) return false;
@@ -141,7 +178,7 @@ export class MessageHeaders implements HeaderMap {
   }
 
   #accepts(name: string, value: string): boolean {
-    if (this.fields.length >= this.received.length + ADDED_FIELDS_MAX) return false;
+    if (this.added.length >= CHANGES_MAX) return false;
     const bytes = this.#addedBytes + name.length + value.length;
     return bytes <= HEAD_LIMITS.headBytesMax && VALUE.test(value);
   }
@@ -149,7 +186,7 @@ export class MessageHeaders implements HeaderMap {
   /** Returns false if there is no room for another name. */
   #noteRemoved(name: string): boolean {
     if (this.removed.includes(name)) return true;
-    if (this.removed.length >= this.received.length + ADDED_FIELDS_MAX) return false;
+    if (this.removed.length >= CHANGES_MAX) return false;
     if (this.#addedBytes + name.length > 2 * HEAD_LIMITS.headBytesMax) return false;
     this.#addedBytes += name.length;
     this.removed = [...this.removed, name];
@@ -158,14 +195,14 @@ export class MessageHeaders implements HeaderMap {
 
   #append(name: string, value: string): void {
     this.#addedBytes += name.length + value.length;
-    this.fields = [...this.fields, { name, value, spelling: undefined }];
+    const field = { name, value, spelling: undefined };
+    this.added = this.added.length === 0 ? [field] : [...this.added, field];
   }
 
   #drop(name: string): void {
-    for (const one of this.fields)
-      if (one.name === name && one.spelling === undefined)
-        this.#addedBytes -= name.length + one.value.length;
-    this.fields = this.fields.filter((one) => one.name !== name);
+    for (const one of this.added)
+      if (one.name === name) this.#addedBytes -= name.length + one.value.length;
+    this.added = this.added.filter((one) => one.name !== name);
   }
 
   #invalidate(): false {
@@ -173,6 +210,30 @@ export class MessageHeaders implements HeaderMap {
     return false;
   }
 }
+
+export const isPseudo = ({ name }: Field): boolean => name.startsWith(":");
+
+/** Returns `before`, followed by the values of the fields with this name. */
+export function valuesIn(
+  fields: readonly Field[],
+  name: string,
+  before = NO_TEXTS,
+): readonly string[] {
+  let values = before;
+  for (let i = 0; i < fields.length; i++) {
+    const field = fields[i] as Field;
+    if (field.name === name) values = [...values, field.value];
+  }
+  return values;
+}
+
+const listed = (fields: readonly Field[]): ReceivedFields => ({
+  length: fields.length,
+  valuesOf: (name) => valuesIn(fields, name),
+  list: () => fields,
+  release() {},
+});
+const RELEASED = listed(NO_FIELDS);
 
 const CACHED_NAMES_MAX = 256;
 const CACHED_NAME_CHARS_MAX = 64;
@@ -191,7 +252,9 @@ function checkName(name: string): string | undefined {
 
 /** The view of a plug-in that has passed the headers on. */
 export const readOnly = (headers: HeaderMap): HeaderMap => ({
-  size: headers.size,
+  get size() {
+    return headers.size;
+  },
   values: (name) => headers.values(name),
   entries: () => headers.entries(),
   add: () => false,

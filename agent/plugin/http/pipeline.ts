@@ -45,6 +45,10 @@ export class Pipeline implements StageOwner {
   requestStages: number;
   /** The body bytes inside the stages, after the last advance(). */
   heldBytes = 0;
+  /** True if input has arrived, or a plug-in has acted, since the last advance(). */
+  hasWork = false;
+  /** False if no stage was waiting after the last advance(). */
+  #mayWait = false;
   readonly #stages: Stage[] = [];
   readonly #deps: PipelineDeps;
   #metadata: Map<string, Uint8Array> | undefined;
@@ -75,6 +79,7 @@ export class Pipeline implements StageOwner {
   }
 
   #inputOf(message: Message): Flow {
+    this.hasWork = true;
     const stages = this.#stages;
     return message === this.request
       ? (stages[0] as Stage).request
@@ -100,10 +105,13 @@ export class Pipeline implements StageOwner {
   #settle(): boolean {
     if (this.#state === "again") return false;
     this.#state = "idle";
+    this.hasWork = false;
+    this.#mayWait = false;
     this.heldBytes = 0;
     for (let i = 0; i < this.#stages.length; i++) {
       const { request, response } = this.#stages[i] as Stage;
       this.heldBytes += retain(request) + retain(response);
+      this.#mayWait ||= request.isWaiting || response.isWaiting;
     }
     return true;
   }
@@ -117,6 +125,7 @@ export class Pipeline implements StageOwner {
 
   /** A stage that takes no input in this direction until its plug-in resumes. */
   waitingStage(direction: Direction): Stage | undefined {
+    if (!this.#mayWait) return undefined;
     const count = direction === "request" ? this.requestStages : this.#stages.length;
     for (let i = 0; i < count; i++)
       if (this.#stages[i]?.flowOf(direction).isWaiting === true) return this.#stages[i];
@@ -147,6 +156,7 @@ export class Pipeline implements StageOwner {
   }
 
   wake(): void {
+    this.hasWork = true;
     if (this.#state === "advancing") this.#state = "again";
     else if (this.#state === "idle") this.#deps.wake();
   }

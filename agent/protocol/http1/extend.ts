@@ -29,8 +29,8 @@ export function appendFields(head: RequestHead, lines: Uint8Array): boolean {
   bytes[head.headEnd - 1] = LF;
   for (let start = 0; start < lines.length; ) {
     if (head.fieldCount === dropped.length) return false;
-    const nameEnd = lines.indexOf(COLON, start);
-    const valueEnd = lines.indexOf(CR, nameEnd);
+    const nameEnd = indexOf(lines, COLON, start);
+    const valueEnd = indexOf(lines, CR, nameEnd);
     const index = head.fieldCount++;
     fields[index * 4] = to + start;
     fields[index * 4 + 1] = to + nameEnd;
@@ -41,6 +41,13 @@ export function appendFields(head: RequestHead, lines: Uint8Array): boolean {
     start = valueEnd + 2;
   }
   return head.hasRoomFor(0);
+}
+
+/** For a short line, a loop is cheaper than the runtime's own search. */
+function indexOf(bytes: Uint8Array, byte: number, from: number): number {
+  let at = from;
+  while (at < bytes.length && bytes[at] !== byte) at++;
+  return at;
 }
 
 /**

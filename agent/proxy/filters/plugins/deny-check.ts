@@ -6,7 +6,8 @@ import type { FilterRequest } from "../../context/http-filter.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
 import type { LocalReply } from "../../http/request/traffic-plan.ts";
 import { enforce } from "../rbac.ts";
-import { readRequest, viewOfFields } from "./request-head.ts";
+import type { PluginChain } from "./plugin-chain.ts";
+import { receivedFields, viewOfFields } from "./request-head.ts";
 
 /**
  * For plug-ins before RBAC. Restores the client's fields that they have changed or removed. Fields
@@ -15,14 +16,11 @@ import { readRequest, viewOfFields } from "./request-head.ts";
 export function denyAsSent(
   request: FilterRequest,
   phases: readonly MessageHeaders[],
-  proxy: ProxyContext,
+  { proxy, heads }: PluginChain,
 ): LocalReply | undefined {
   const changed = new Set(
     phases
-      .flatMap(({ removed, fields }) => [
-        ...removed,
-        ...fields.flatMap(({ name, spelling }) => (spelling === undefined ? name : [])),
-      ])
+      .flatMap(({ removed, added }) => [...removed, ...added.map(({ name }) => name)])
       .map(foldName),
   );
   if (changed.size === 0) return undefined;
@@ -31,7 +29,9 @@ export function denyAsSent(
   const { head, view } = request;
   const names = new Set(sent.map(({ name }) => name));
   const scheme = view.headerValues(FORWARDED_PROTO).map((one) => [FORWARDED_PROTO, one] as const);
-  const kept = readRequest(head, scheme).filter(({ name }) => !names.has(name));
+  const current = heads.take().ofRequest(head, receivedFields(scheme));
+  const kept = current.list().filter(({ name }) => !names.has(name));
+  current.release();
   return deny(request, viewOfFields([...sent, ...kept], view.user), proxy);
 }
 

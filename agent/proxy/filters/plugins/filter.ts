@@ -5,11 +5,8 @@ import type { PluginRuntime } from "../../../plugin/plugin.ts";
 import type { LocalWorkload } from "../../../policy/local-workload.ts";
 import { matchesListener, type PluginConfig } from "../../../policy/plugins.ts";
 import { isInScope } from "../../../policy/policy-scope.ts";
-import { appendFields } from "../../../protocol/http1/extend.ts";
 import type { HttpFilter } from "../../context/http-filter.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
-import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
-import { FAILURES } from "../../upstream/failure.ts";
 import { PLUGIN_PHASES, plugins } from "../chain.ts";
 import type { FilterFactory } from "../factory.ts";
 import { PluginInstances } from "./instances.ts";
@@ -33,11 +30,19 @@ export function installPlugins(proxy: ProxyContext, runtime: PluginRuntime): voi
         return exchange instanceof PluginExchange ? runPhase(exchange, request, index) : undefined;
       },
     };
-    PLUGIN_PHASES[phase].install(proxy, { ...factoryOf(() => filter), withoutPolicy: filter });
+    // The AUTHZ step also matches the changes of AUTHN plug-ins against the DENY policies.
+    const isNeededBy = (one: PluginConfig): boolean =>
+      one.phase === phase || (phase === "authz" && one.phase === "authn");
+    const factory = factoryOf((workload) =>
+      workload.plugins?.some(isNeededBy) ? filter : undefined,
+    );
+    PLUGIN_PHASES[phase].install(proxy, { ...factory, withoutPolicy: filter });
   }
 }
 
-function factoryOf(filterFor: (workload: LocalWorkload) => PluginFilter): FilterFactory {
+function factoryOf(
+  filterFor: (workload: LocalWorkload) => PluginFilter | undefined,
+): FilterFactory {
   const create = (workload: LocalWorkload, isOutbound: boolean): PluginFilter | undefined => {
     const matches = workload.plugins?.flatMap(({ match }) => match) ?? [];
     const isUsed = matches.some(({ listener }) => (listener === "outbound") === isOutbound);
@@ -53,6 +58,8 @@ class AttachFilter implements PluginFilter {
   readonly #configs: readonly PluginConfig[];
   /** The key has one digit for each of the workload's plug-ins: 1 if it applies. */
   readonly #chains = new Map<string, PluginChain>();
+  /** Set if the same plug-ins apply to all requests of this listener. */
+  #onlyChain: PluginChain | undefined;
 
   constructor(workload: LocalWorkload, instances: PluginInstances, proxy: ProxyContext) {
     this.#workload = workload;
@@ -61,18 +68,11 @@ class AttachFilter implements PluginFilter {
     this.#configs = workload.plugins ?? [];
   }
 
-  onRequest(request: PluginRequest): LocalReply | undefined {
+  onRequest(request: PluginRequest): undefined {
     const { context } = this.#proxy;
-    if (context.streamFilter === undefined) {
-      const chain = this.#chainFor(request);
-      if (chain.plugins.length > 0) context.streamFilter = new PluginExchange(chain, request);
-    }
-    const exchange = context.streamFilter;
-    const { head } = request;
-    if (!(exchange instanceof PluginExchange) || head.find("x-request-id") >= 0) return undefined;
-    // As in Envoy, plug-ins see the id that the app gets.
-    exchange.madeId ??= context.requestIds.newField();
-    return appendFields(head, exchange.madeId) ? undefined : localReply(FAILURES.head_too_long);
+    if (context.streamFilter !== undefined) return;
+    const chain = this.#onlyChain ?? this.#chainFor(request);
+    if (chain.plugins.length > 0) context.streamFilter = new PluginExchange(chain, request);
   }
 
   #chainFor(request: PluginRequest): PluginChain {
@@ -88,6 +88,8 @@ class AttachFilter implements PluginFilter {
     }));
     const chain = new PluginChain(loaded, workload, this.#proxy);
     this.#chains.set(key, chain);
+    if (this.#configs.every(({ scope, match }) => !scope && match.every(({ ports }) => !ports)))
+      this.#onlyChain = chain;
     return chain;
   }
 }

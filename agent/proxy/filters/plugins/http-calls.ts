@@ -3,7 +3,12 @@
 
 import { concat } from "../../../base/bytes.ts";
 import { EDIT_HEADROOM, type Stream } from "../../../base/net/net.ts";
-import { type Field, MessageHeaders, receivedField } from "../../../plugin/http/message-headers.ts";
+import {
+  type Field,
+  isPseudo,
+  MessageHeaders,
+  receivedField,
+} from "../../../plugin/http/message-headers.ts";
 import type { HttpCall, HttpMessage, PluginHost } from "../../../plugin/plugin.ts";
 import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
 import type { PluginConfig } from "../../../policy/plugins.ts";
@@ -13,7 +18,7 @@ import type { ClientView } from "../../context/mesh-view.ts";
 import { connectorToProvider } from "../../context/provider-calls.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
 import { ProviderCall } from "../ext-authz/call.ts";
-import { headText, isFraming, isPseudo, lineOf, parseLines, readFields } from "./wire.ts";
+import { isFraming, lineOf, parseLines, readFields } from "./wire.ts";
 
 /** For each plug-in and thread. */
 const CALLS_MAX = 1_024;
@@ -120,7 +125,7 @@ export class HttpCalls {
     const reply = readReply(this.#deps.proxy.context.responseHead, bytes, isHead);
     if (!reply.ok || !reply.value.isWhole) return undefined;
     const { head, content, trailers } = reply.value;
-    const fields = readFields(head, headText(head), [receivedField(":status", `${head.status}`)]);
+    const fields = [receivedField(":status", `${head.status}`), ...readFields(head)];
     return {
       headers: pairsOf(fields),
       body: content,

@@ -1,21 +1,24 @@
 // Passes a request's head through the plug-ins of one phase. A pause restarts the filter chain, so
 // each phase runs its plug-ins once, and repeats their changes on every later pass.
-import { MessageHeaders } from "../../../plugin/http/message-headers.ts";
+import { MessageHeaders, NO_FIELDS } from "../../../plugin/http/message-headers.ts";
+import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
 import { isInScope } from "../../../policy/policy-scope.ts";
-import type { HeaderField } from "../../../policy/routing.ts";
+import { appendFields } from "../../../protocol/http1/extend.ts";
 import type { FilterRequest } from "../../context/http-filter.ts";
 import { writtenFields } from "../../context/identity-headers.ts";
 import type { Pause } from "../../http/paused-request.ts";
 import { storedView } from "../../http/request/head-view.ts";
 import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
+import { FAILURES } from "../../upstream/failure.ts";
 import { claimHeadersOf } from "../jwt.ts";
 import { denyAsForwarded, denyAsSent } from "./deny-check.ts";
 import { type PluginRequest, STATS } from "./plugin-chain.ts";
 import type { PluginExchange } from "./plugin-exchange.ts";
 import { needOf, PluginPause } from "./plugin-pause.ts";
-import { applyChanges, changesLine, readRequest } from "./request-head.ts";
+import { applyChanges, changesLine, receivedFields } from "./request-head.ts";
+import { lineOf } from "./wire.ts";
 
-const NO_FIELDS: readonly HeaderField[] = [];
+const REQUEST_ID = "x-request-id";
 
 /** `phase` is an index into PHASES. */
 export function runPhase(
@@ -30,7 +33,7 @@ export function runPhase(
   const { phases, chain } = exchange;
   if (phase === STATS - 1) {
     const early = phases.slice(0, STATS).filter((one) => one !== undefined);
-    return early.length === 0 ? undefined : denyAsSent(request, early, chain.proxy);
+    return early.length === 0 ? undefined : denyAsSent(request, early, chain);
   }
   const headers = phase < STATS ? undefined : phases[phase];
   const authorized = headers !== undefined && changesLine(headers) && exchange.authorized;
@@ -46,9 +49,14 @@ function runPlugins(
   const { pipeline, chain } = exchange;
   const { pause, head } = request;
   let headers = exchange.phases[phase];
+  if (!addRequestId(exchange, request, headers)) return localReply(FAILURES.head_too_long);
   if (headers === undefined) {
-    const own = "inbound" in request ? writtenFields(request) : NO_FIELDS;
-    headers = new MessageHeaders("request", readRequest(head, own), chain.reserved);
+    const own = "inbound" in request ? receivedFields(writtenFields(request)) : NO_FIELDS;
+    headers = new MessageHeaders(
+      "request",
+      chain.heads.take().ofRequest(head, own),
+      chain.reserved,
+    );
     exchange.phases[phase] = headers;
     exchange.user = request.view.user;
     pipeline.addHeaders(pipeline.request, headers);
@@ -62,6 +70,21 @@ function runPlugins(
     if (need !== undefined) return new PluginPause(exchange, need, pause);
   }
   return exchange.takeInterruption() ?? leavePhase(exchange, request, phase, headers);
+}
+
+/**
+ * As in Envoy, plug-ins see the id that the app gets. After a pause, `seen` has that id. Returns false
+ * if the head gets too large.
+ */
+function addRequestId(
+  { chain }: PluginExchange,
+  { head, overridden }: PluginRequest,
+  seen: MessageHeaders | undefined,
+): boolean {
+  if (head.find(REQUEST_ID) >= 0 || overridden.includes(REQUEST_ID)) return true;
+  const known = seen?.received.find(({ name }) => name === REQUEST_ID);
+  const line = known ? fromBinaryString(lineOf(known)) : chain.proxy.context.requestIds.next();
+  return appendFields(head, line);
 }
 
 function leavePhase(
@@ -88,7 +111,7 @@ function isCheckedAgain(
 ): boolean {
   if (head.isUpgrade) return true;
   if (inbound.workload.authorization.deny.length === 0) return false;
-  return hasLaterPhase ? headers.fields !== headers.received : changesLine(headers);
+  return hasLaterPhase ? headers.isChanged : changesLine(headers);
 }
 
 /** A gateway's hosts can have different JWT rules, and only those of the old host have run. */

@@ -11,6 +11,7 @@ import { perThread } from "../factory.ts";
 import { claimHeadersOf } from "../jwt.ts";
 import { ResponseScratch } from "./response.ts";
 import type { SharedPlugin } from "./shared-plugin.ts";
+import { HeadPool } from "./stored-head.ts";
 
 export type PluginRequest = FilterRequest | OutboundRequest;
 
@@ -24,6 +25,8 @@ const scratchOf = perThread(
   ({ context }) => new ResponseScratch(context.responseHead.dropped.length),
 );
 
+const headsOf = perThread(({ context }) => new HeadPool(context.requestHead.dropped.length));
+
 export class PluginChain {
   readonly proxy: ProxyContext;
   /** In request order. */
@@ -36,6 +39,7 @@ export class PluginChain {
   readonly namespace: string;
   /** The headers of JWT claims. */
   readonly reserved: readonly string[];
+  readonly heads: HeadPool;
   readonly scratch: ResponseScratch;
   #warnedMs = Number.NEGATIVE_INFINITY;
 
@@ -48,6 +52,7 @@ export class PluginChain {
     this.names = plugins.map(({ config }) => config.name).join(",");
     this.namespace = workload.namespace;
     this.reserved = claimHeadersOf(workload.tokenRules ?? []).map(foldName);
+    this.heads = headsOf(proxy);
     this.scratch = scratchOf(proxy);
   }
 

@@ -43,8 +43,6 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   readonly phases: (MessageHeaders | undefined)[] = [undefined, undefined, undefined, undefined];
   user: EndUser | undefined;
   authorized: StoredView | undefined;
-  /** The x-request-id line that the request got, if it had none. */
-  madeId: Uint8Array | undefined;
   /** Called after a plug-in has acted, while one of them pauses the request. */
   onProgress: (() => void) | undefined;
   /** Undefined while the request is in the filter chain, and after its end. */
@@ -191,7 +189,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   }
 
   onResponseHead(head: ResponseHead, plan: FieldPlan | undefined): void {
-    this.#response = new FilteredResponse(this.pipeline, head, plan);
+    this.#response = new FilteredResponse(this.pipeline, head, plan, this.chain.heads);
   }
 
   onResponseBody(bytes: Uint8Array, start: number, end: number): void {
@@ -213,7 +211,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     this.exchange = exchange;
     this.#encoder = undefined;
     this.pipeline.stopRequest();
-    this.#response = new FilteredResponse(this.pipeline, scratch.head, undefined);
+    this.#response = new FilteredResponse(this.pipeline, scratch.head, undefined, this.chain.heads);
     if (reply.decision !== undefined) this.#response.denial = reply;
     this.onResponseBody(bytes, headEnd, bytes.length);
     this.onResponseEnd();
@@ -230,7 +228,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   flush(): void {
     const { exchange, pipeline } = this;
     if (exchange === undefined) return;
-    const hasMemory = this.advance();
+    const hasMemory = (!pipeline.hasWork && this.#chargedBytes === 0) || this.advance();
     const reply = hasMemory ? this.takeInterruption() : localReply(FAILURES.too_many_paused);
     if (reply !== undefined) exchange.interrupt(reply);
     else if (this.#response?.send(exchange, this.chain.scratch, this.#isHead) === false)
@@ -263,6 +261,8 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   close(): void {
     this.#isClosed = true;
     this.pipeline.close();
+    for (let i = 0; i < this.phases.length; i++) this.phases[i]?.release();
+    this.pipeline.response.headers?.release();
     this.chain.release();
     this.exchange = undefined;
     this.onProgress = undefined;

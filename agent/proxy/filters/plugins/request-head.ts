@@ -4,6 +4,7 @@ import { toByteString } from "../../../base/bytes.ts";
 import {
   type Field,
   foldName,
+  isPseudo,
   type MessageHeaders,
   receivedField,
 } from "../../../plugin/http/message-headers.ts";
@@ -19,35 +20,10 @@ import { readRequestHead } from "../../../protocol/http1/read-request.ts";
 import type { ChainRequest } from "../../context/http-filter.ts";
 import { type StoredView, viewOf } from "../../http/request/head-view.ts";
 import { FAILURES, type Failure } from "../../upstream/failure.ts";
-import {
-  addedLines,
-  framingLine,
-  framingOf,
-  headText,
-  isPseudo,
-  readFields,
-  textOf,
-} from "./wire.ts";
+import { addedLines, framingLine, framingOf, textOf } from "./wire.ts";
 
-/** Returns the fields in Envoy's form. `own` are those that the agent writes when it forwards. */
-export function readRequest(head: RequestHead, own: readonly HeaderField[]): Field[] {
-  const text = headText(head);
-  const { start, hostField } = head;
-  const host = hostField < 0 ? "" : text.slice(head.hostStart - start, head.hostEnd - start);
-  const path = text.slice(head.targetStart - start, head.targetEnd - start);
-  const pseudo = [
-    { name: ":authority", value: host, spelling: "" },
-    { name: ":path", value: path, spelling: "" },
-    { name: ":method", value: head.method, spelling: "" },
-    { name: ":scheme", value: head.scheme, spelling: "" },
-  ];
-  let fields = readFields(head, text, pseudo, hostField);
-  for (const [name, value] of own) {
-    if (head.find(name) >= 0) fields = fields.filter((one) => one.name !== name);
-    fields.push(receivedField(name, toByteString(value)));
-  }
-  return fields;
-}
+export const receivedFields = (fields: readonly HeaderField[]): Field[] =>
+  fields.map(([name, value]) => receivedField(name, toByteString(value)));
 
 export const changesLine = ({ removed }: MessageHeaders): boolean =>
   removed.length > 0 && removed.some((name) => name.startsWith(":"));
@@ -59,8 +35,8 @@ export function applyChanges(
   normalization: PathNormalization | undefined,
 ): Failure | undefined {
   const { head } = request;
-  const { fields, received, removed } = headers;
-  if (fields === received) return undefined;
+  const { isChanged, removed } = headers;
+  if (!isChanged) return undefined;
   if (changesLine(headers) && !replaceLine(head, headers, normalization))
     return FAILURES.plugin_invalid_message;
   if (removed.length > 0) dropRemoved(request, headers);
@@ -104,7 +80,11 @@ export function frameRequest(head: RequestHead, message: Message): Framing | und
   const declared = head.joined("content-length");
   if (declared === undefined && head.bodyKind === "none" && message.body === undefined)
     return { bodyKind: "none", contentLength: -1 };
-  let framing = framingOf(message, declared, head.bodyKind);
+  let framing = framingOf(
+    message,
+    declared === undefined ? undefined : Number(declared),
+    head.bodyKind,
+  );
   // A request without Host is forwarded as HTTP/1.0, which has no chunks.
   if (head.hostField < 0 && framing.bodyKind === "chunked")
     framing = { bodyKind: "length", contentLength: head.contentLength };

@@ -3,7 +3,13 @@
 
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import type { BodyBuffer } from "../../../plugin/http/body-buffer.ts";
-import { type Field, MessageHeaders } from "../../../plugin/http/message-headers.ts";
+import {
+  type Field,
+  isPseudo,
+  MessageHeaders,
+  NO_FIELDS,
+  valuesIn,
+} from "../../../plugin/http/message-headers.ts";
 import type { Pipeline } from "../../../plugin/http/pipeline.ts";
 import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
 import type { Framing } from "../../../protocol/http1/body.ts";
@@ -18,18 +24,16 @@ import { reasonOf } from "../../../protocol/http1/local-reply.ts";
 import { readResponseHead } from "../../../protocol/http1/read-response.ts";
 import type { FieldPlan, LocalReply } from "../../http/request/traffic-plan.ts";
 import type { FilteredExchange } from "../../http/stream-filter.ts";
+import type { HeadPool, StoredHead } from "./stored-head.ts";
 import {
   addedLines,
   BodyDecoder,
   BodyEncoder,
   framingLine,
   framingOf,
-  headText,
   isFraming,
-  isPseudo,
   lineOf,
   parseLines,
-  readFields,
 } from "./wire.ts";
 
 const NO_BODY: Framing = { bodyKind: "none", contentLength: -1 };
@@ -63,7 +67,8 @@ export class FilteredResponse {
   readonly #pipeline: Pipeline;
   readonly #headers: MessageHeaders;
   readonly #status: number;
-  readonly #reason: string;
+  readonly #stored: StoredHead;
+  readonly #contentLength: number | undefined;
   readonly #received: BodyKind;
   /** True if the headers have a Transfer-Encoding. */
   readonly #hasCoding: boolean;
@@ -72,24 +77,24 @@ export class FilteredResponse {
   /** Undefined until the head is sent. */
   #encoder: BodyEncoder | undefined;
 
-  constructor(pipeline: Pipeline, head: ResponseHead, plan: FieldPlan | undefined) {
+  constructor(
+    pipeline: Pipeline,
+    head: ResponseHead,
+    plan: FieldPlan | undefined,
+    heads: HeadPool,
+  ) {
     if (plan !== undefined) for (const name of plan.drops) head.drop(name);
-    const text = headText(head);
-    const status = { name: ":status", value: `${head.status}`, spelling: "" };
-    const fields = readFields(head, text, [status]);
-    let framing: Framing = head;
-    if (plan !== undefined && plan.tail.length > 0) {
-      const added = parseLines(plan.tail, plan.tail.length);
-      fields.push(...added);
-      // The translation to gRPC-Web has framed the body anew.
-      if (added.some(({ name }) => name === "transfer-encoding")) framing = CHUNKED;
-    } else this.#original = head;
+    const added = plan?.tail.length ? parseLines(plan.tail, plan.tail.length) : NO_FIELDS;
+    // The translation to gRPC-Web frames the body anew.
+    const framing = valuesIn(added, "transfer-encoding").length > 0 ? CHUNKED : head;
+    if (added === NO_FIELDS) this.#original = head;
+    if (head.find("content-length") >= 0) this.#contentLength = head.contentLength;
+    this.#stored = heads.take().ofResponse(head, added);
     this.#pipeline = pipeline;
     this.#status = head.status;
-    this.#reason = text.slice(head.reasonStart - head.start, head.reasonEnd - head.start);
     this.#hasCoding = head.isChunked || framing === CHUNKED;
     this.#received = framing.bodyKind;
-    this.#headers = new MessageHeaders("response", fields);
+    this.#headers = new MessageHeaders("response", this.#stored);
     pipeline.addHeaders(pipeline.response, this.#headers);
     if (framing.bodyKind === "none") pipeline.end(pipeline.response);
     else this.decoder = new BodyDecoder(framing, pipeline, pipeline.response);
@@ -120,10 +125,9 @@ export class FilteredResponse {
 
   #sendHead(exchange: FilteredExchange, scratch: ResponseScratch, isHead: boolean): boolean {
     const message = this.#pipeline.response;
-    const { value, spelling } = this.#headers.fields[0] as Field;
-    const wanted = spelling === undefined ? Number(value) : this.#status;
+    const wanted = this.#numberOf(":status", this.#status) ?? this.#status;
     const status = this.denial === undefined ? wanted : this.#keepDenied(wanted);
-    const declared = this.#headers.values("content-length")[0];
+    const declared = this.#numberOf("content-length", this.#contentLength);
     const hasBody = !isHead && status !== 204 && status !== 304;
     const framing = hasBody ? framingOf(message, declared, this.#received) : NO_BODY;
     const encoder = new BodyEncoder(framing);
@@ -139,6 +143,13 @@ export class FilteredResponse {
     exchange.status = status;
     exchange.responseBytes += sent;
     return true;
+  }
+
+  /** The value of a numeric header after the plug-ins' changes. */
+  #numberOf(name: string, received: number | undefined): number | undefined {
+    if (!this.#headers.isRemoved(name)) return received;
+    const [value] = this.#headers.values(name);
+    return value === undefined ? undefined : Number(value);
   }
 
   /** Returns the status. Restores a gRPC denial's own status, because its HTTP status is 200. */
@@ -163,18 +174,18 @@ export class FilteredResponse {
   /** True if the headers already state this framing. */
   #keepsFraming(
     { bodyKind, contentLength }: Framing,
-    declared: string | undefined,
+    declared: number | undefined,
     status: number,
   ): boolean {
     if (bodyKind === "none")
       return status === 204 ? status === this.#status : !this.#hasCoding || declared === undefined;
     if ((bodyKind === "chunked") !== this.#hasCoding) return false;
-    return bodyKind === "length" ? Number(declared) === contentLength : declared === undefined;
+    return bodyKind === "length" ? declared === contentLength : declared === undefined;
   }
 
   #headText(status: number, keepsFraming: boolean, framing: Framing): string {
     const { fields } = this.#headers;
-    let text = `HTTP/1.1 ${status} ${status === this.#status ? this.#reason : reasonOf(status)}\r\n`;
+    let text = `HTTP/1.1 ${status} ${status === this.#status ? this.#stored.lineText : reasonOf(status)}\r\n`;
     for (let i = 1; i < fields.length; i++) {
       const field = fields[i] as Field;
       if (keepsFraming || !isFraming(field)) text += lineOf(field);

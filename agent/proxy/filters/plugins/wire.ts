@@ -1,9 +1,14 @@
 // Converts between HTTP/1.1 bytes and the headers, content and trailers that plug-ins see. A plug-in
 // never writes framing: the encoder checks each body against the head that was sent.
 
-import { concat, readLatin1, readText } from "../../../base/bytes.ts";
+import { concat, readText } from "../../../base/bytes.ts";
 import { BodyBuffer } from "../../../plugin/http/body-buffer.ts";
-import { type Field, MessageHeaders, receivedField } from "../../../plugin/http/message-headers.ts";
+import {
+  type Field,
+  isPseudo,
+  MessageHeaders,
+  receivedField,
+} from "../../../plugin/http/message-headers.ts";
 import type { Pipeline } from "../../../plugin/http/pipeline.ts";
 import type { Message } from "../../../plugin/http/stage.ts";
 import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
@@ -11,72 +16,69 @@ import { BodyReader, type Framing } from "../../../protocol/http1/body.ts";
 import type { BodyKind, Head } from "../../../protocol/http1/head.ts";
 import { withoutBlanks } from "../mutations.ts";
 
+/** Unlike readLatin1(), its cost does not depend on the bytes, which a client chooses. */
+export const binaryString = (bytes: Uint8Array, start: number, end: number): string =>
+  Buffer.prototype.toString.call(bytes, "latin1", start, end);
+
 /** Converts a binary string to the text that policies compare (ADR 101). */
 export const textOf = (binary: string): string =>
   readText(fromBinaryString(binary), 0, binary.length);
 
-/** The head as a binary string. It is the copy that outlives the received bytes. */
-export const headText = ({ bytes, start, headEnd }: Head): string =>
-  Buffer.prototype.toString.call(bytes, "latin1", start, headEnd);
-
-/** Appends the head's forwarded fields, except number `skipped`. `text` is headText(head). */
-export function readFields(head: Head, text: string, to: Field[], skipped = -1): Field[] {
-  const { bytes, fields, dropped, start } = head;
+/** Returns the head's forwarded fields. */
+export function readFields(head: Head): Field[] {
+  const { bytes, fields, dropped } = head;
+  const list: Field[] = [];
   for (let i = 0; i < head.fieldCount; i++) {
-    if (dropped[i] === 1 || i === skipped) continue;
-    const at = i * 4;
-    const { name, spelling } = nameAt(bytes, fields[at] as number, fields[at + 1] as number);
-    const value = text.slice(
-      (fields[at + 2] as number) - start,
-      (fields[at + 3] as number) - start,
-    );
-    to.push({ name, value, spelling });
+    if (dropped[i] === 1) continue;
+    const value = binaryString(bytes, fields[i * 4 + 2] as number, fields[i * 4 + 3] as number);
+    list.push(receivedField(head.name(i), value));
   }
-  return to;
+  return list;
 }
 
-const CACHED_NAMES = 256;
-const CACHED_NAME_BYTES_MAX = 64;
-/** Most messages repeat the names of earlier ones. Converting each to lower case was the largest cost. */
-const names = Array<Field>(CACHED_NAMES).fill(receivedField("", ""));
+const LINES = new Uint8Array(512);
+/** Views of LINES by length, because a new array costs more than filling it. */
+const lineViews = Array<Uint8Array | undefined>(LINES.length + 1).fill(undefined);
 
-function nameAt(bytes: Uint8Array, start: number, end: number): Field {
-  const length = end - start;
-  const slot =
-    (31 * length + 7 * (bytes[start] as number) + (bytes[end - 1] as number)) % CACHED_NAMES;
-  const cached = names[slot] as Field;
-  const { spelling = "" } = cached;
-  let same = 0;
-  if (spelling.length === length)
-    while (same < length && spelling.charCodeAt(same) === bytes[start + same]) same++;
-  if (same === length) return cached;
-  const field = receivedField(readLatin1(bytes, start, end), "");
-  if (length <= CACHED_NAME_BYTES_MAX) names[slot] = field;
-  return field;
+/** Encodes the fields that plug-ins have written, except pseudo-headers. Valid until the next call. */
+export function addedLines({ added }: MessageHeaders): Uint8Array {
+  const length = writeLines(added, LINES);
+  if (length <= LINES.length) {
+    lineViews[length] ??= LINES.subarray(0, length);
+    return lineViews[length];
+  }
+  const bytes = new Uint8Array(length);
+  writeLines(added, bytes);
+  return bytes;
 }
 
-/** Encodes the fields that plug-ins have written, except pseudo-headers. */
-export function addedLines({ fields }: MessageHeaders): Uint8Array {
-  let lines = "";
+/** Returns the length. A typed array ignores the bytes beyond its end. */
+function writeLines(fields: readonly Field[], to: Uint8Array): number {
+  let at = 0;
   for (let i = 0; i < fields.length; i++) {
     const field = fields[i] as Field;
+    if (isPseudo(field)) continue;
+    at = writeText(": ", to, writeText(field.name, to, at));
     // Policies must see a value as the app's parser reads it.
-    if (field.spelling === undefined && !isPseudo(field))
-      lines += `${field.name}: ${withoutBlanks(field.value)}\r\n`;
+    at = writeText("\r\n", to, writeText(withoutBlanks(field.value), to, at));
   }
-  return fromBinaryString(lines);
+  return at;
+}
+
+function writeText(text: string, to: Uint8Array, at: number): number {
+  for (let i = 0; i < text.length; i++) to[at + i] = text.charCodeAt(i);
+  return at + text.length;
 }
 
 /** Parses valid field lines that end in CR or CRLF. */
 export function parseLines(bytes: Uint8Array, length: number): Field[] {
-  const lines = readLatin1(bytes, 0, length).matchAll(/([^\r\n:]+):[ \t]*([^\r]*)\r/g);
+  const lines = binaryString(bytes, 0, length).matchAll(/([^\r\n:]+):[ \t]*([^\r]*)\r/g);
   return Array.from(lines, ([, name = "", value = ""]) => receivedField(name, value));
 }
 
 export const lineOf = ({ name, spelling = name, value }: Field): string =>
   `${spelling}: ${value}\r\n`;
 
-export const isPseudo = ({ name }: Field): boolean => name.charCodeAt(0) === 58;
 export const isFraming = ({ name }: Field): boolean =>
   name === "content-length" || name === "transfer-encoding";
 
@@ -132,14 +134,14 @@ export class BodyDecoder {
  */
 export function framingOf(
   message: Message,
-  declared: string | undefined,
+  declared: number | undefined,
   received: BodyKind,
 ): Framing {
   const hasLength = declared !== undefined || received === "none";
   if (hasLength && message.isEnded && message.trailers === undefined)
     return { bodyKind: "length", contentLength: message.body?.length ?? 0 };
   if (declared !== undefined && message.resizedBy === undefined && message.trailers === undefined)
-    return { bodyKind: "length", contentLength: Number(declared) };
+    return { bodyKind: "length", contentLength: declared };
   return { bodyKind: received === "until_close" ? received : "chunked", contentLength: -1 };
 }
 
