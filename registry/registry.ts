@@ -489,8 +489,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       },
     );
     ({ port } = await listener.listen(config.listen.address, config.listen.port));
-    hub.onPublished = ({ facts }) => quotas.update(facts);
-    quotas.update(hub.latest?.facts ?? EMPTY_MESH_INDEX);
+    hub.onPublished = (publication) => quotas.update(publication);
+    if (hub.latest !== undefined) quotas.update(hub.latest);
     await localAccess.open({
       server: urlOf(localAddressOf(config.listen.address), port),
       caPem: issuer.trustBundle.join(""),

@@ -3,8 +3,9 @@
 import * as z from "zod";
 import type { QuotasResponse } from "../../agent/api/operator/quotas.ts";
 import { isRole, type Role } from "../../agent/api/operator/roles.ts";
+import { meshLimitCount } from "../../agent/api/resource.ts";
 import { stackOf } from "../../agent/base/errors.ts";
-import type { MeshIndex } from "../model/mesh-index.ts";
+import type { Publication } from "../model/units.ts";
 import type { OtherServers } from "../peers/other-servers.ts";
 import type { LeadershipDeps } from "./leadership.ts";
 import { type DescribedLimit, meshLimitsOf } from "./mesh-limits.ts";
@@ -60,9 +61,10 @@ export class Quotas {
     return this.#server;
   }
 
-  /** Call with each config version. */
-  update(index: MeshIndex): void {
-    this.#limits = meshLimitsOf(index);
+  /** Call with each config version. It builds the version's index only if a limit needs it. */
+  update(publication: Publication): void {
+    const hasLimits = publication.resources.some((one) => meshLimitCount(one) > 0);
+    this.#limits = hasLimits ? meshLimitsOf(publication.facts) : new Map();
     this.#setRunning(this.#limits.size > 0 && !this.#isClosed);
   }
 
