@@ -77,7 +77,7 @@ export type PropertyValue = string | number | boolean;
 
 /**
  * Names are in lower case. Requests have `:authority`, `:path`, `:method` and `:scheme`, and responses
- * have `:status`. A change returns false, and has no effect, if it is invalid, forbidden or too large.
+ * have `:status`. A rejected change returns false. An invalid or oversized one also fails the message.
  */
 export interface HeaderMap {
   readonly size: number;

@@ -71,7 +71,7 @@ export class PluginTelemetry implements UsageObserver {
   }
 
   rejectedHeader(name: string): void {
-    this.#once("plug-in header change ignored: invalid, protected or too large", name);
+    this.#once("plug-in header change rejected: invalid, reserved or too large", name);
   }
 
   #once(message: string, fullName: string): void {

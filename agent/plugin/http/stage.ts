@@ -108,7 +108,7 @@ export class Stage implements StreamHost {
     return direction === "request" ? this.#owner.request : this.#owner.response;
   }
 
-  /** Delivers the input that has arrived, and moves to `next` whatever the plug-in lets pass. */
+  /** Delivers the input that has arrived, and moves the parts that the plug-in passes to `next`. */
   run(message: Message, next: Input): void {
     const flow = this.flowOf(message.direction);
     if (!flow.hasHead) return;
