@@ -91,25 +91,27 @@ test("expensive plug-ins share their namespace's budget, and their neighbours lo
   expect(share(harness, startMs)).toBeLessThan(0.5);
 });
 
-test.each([
-  ["one workload", ["a", "a", "a"], "shop"],
-  ["one namespace", ["a", "b", "c"], "bank"],
-])("clients that overload mesh-wide plug-ins in %s affect no other", async (_, names, other) => {
-  const harness = virtual();
-  const load = async (namespace: string, name: string, ms: number) => {
-    harness.workload = { namespace, name };
-    return harness.wasm(await costing(ms), {}, "istio-system/check");
-  };
-  const overloaded: Plugin[] = [];
-  for (const name of names) overloaded.push(await load("shop", name, 9));
-  const neighbour = await load(other, "neighbour", 1);
-  const outcomes = new Set<string>();
-  for (let i = 0; i < 400; i++, harness.clock.pass(20)) {
-    for (const plugin of overloaded) outcome(plugin);
-    outcomes.add(outcome(neighbour));
-  }
-  expect([...outcomes]).toEqual(["ok"]);
-});
+test.each(["workload", "namespace"])(
+  "clients that overload mesh-wide plug-ins in one %s affect no other",
+  async (scope) => {
+    const names = scope === "workload" ? ["a", "a", "a"] : ["a", "b", "c"];
+    const other = scope === "workload" ? "shop" : "bank";
+    const harness = virtual();
+    const load = async (namespace: string, name: string, ms: number) => {
+      harness.workload = { namespace, name };
+      return harness.wasm(await costing(ms), {}, "istio-system/check");
+    };
+    const overloaded: Plugin[] = [];
+    for (const name of names) overloaded.push(await load("shop", name, 9));
+    const neighbour = await load(other, "neighbour", 1);
+    const outcomes = new Set<string>();
+    for (let i = 0; i < 400; i++, harness.clock.pass(20)) {
+      for (const plugin of overloaded) outcome(plugin);
+      outcomes.add(outcome(neighbour));
+    }
+    expect([...outcomes]).toEqual(["ok"]);
+  },
+);
 
 test("expensive ticks are delayed to a twentieth of the thread, and end with the plug-in", async () => {
   const harness = virtual();
