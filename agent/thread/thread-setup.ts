@@ -36,7 +36,9 @@ const RATE_BUCKETS_RESERVED = RATE_BUCKETS / 8;
  * used.
  */
 export const CALLER_SLOTS = { first: SLOTS, count: 32_768, step: SLOTS_PER_CALLER };
-const SLOT_BYTES = (SLOTS + CALLER_SLOTS.count) * 4;
+/** The counters of the window budget. */
+const WINDOW_SLOTS = { first: SLOTS + CALLER_SLOTS.count, count: 4_096 };
+const SLOT_BYTES = (WINDOW_SLOTS.first + WINDOW_SLOTS.count) * 4;
 
 /** Facts about the machine and the predecessor process. */
 interface ThreadFacts {
@@ -109,6 +111,7 @@ export class ThreadSetup {
       slots: this.#slotMemory,
       slotUsage: new SharedArrayBuffer(SLOT_BYTES),
       callerSlots: CALLER_SLOTS,
+      windowSlots: WINDOW_SLOTS,
       beat: new SharedArrayBuffer(4),
       buckets: this.#buckets,
       hostListenerPort: HOST_LISTENER_PORT,

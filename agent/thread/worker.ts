@@ -14,6 +14,7 @@ import { SeededRandom } from "../base/clock.ts";
 import { stackOf } from "../base/errors.ts";
 import { Lazy } from "../base/lazy.ts";
 import type { Stream } from "../base/net/net.ts";
+import { SharedWindowBudget, WINDOW_BUDGET_LIMITS } from "../base/net/window-budget.ts";
 import { FIRST_RULES_SLOT, SharedSlots } from "../base/slots.ts";
 import type { FromThread, ThreadConfig, ToThread } from "../control/supervisor/thread-messages.ts";
 import { DenialLog, type DenialLogConfig } from "../observe/logs/denial-log.ts";
@@ -106,6 +107,16 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     log,
     config.credentialDirs,
   );
+  const slots = new SharedSlots(config.slots, config.slotUsage);
+  const buckets = new KeyedBuckets(
+    config.buckets.seed,
+    config.buckets.memory,
+    config.buckets.reserved,
+  );
+  const budget = new SharedWindowBudget(
+    { ...WINDOW_BUDGET_LIMITS, slots: config.windowSlots },
+    { slots, hash: (peer) => buckets.hashOf(peer) },
+  );
   const crossNetwork = new CrossNetworkDialer({
     network: sockets,
     clock: loop,
@@ -146,6 +157,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     soon,
     now: () => loop.nowMs(),
     arrivals: loop,
+    budget,
     timers: loop.wheel,
     stage: sockets.stage,
     webSocketKeys,
@@ -155,7 +167,6 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const tunnels = new HboneDialer(streams, http2);
   const network = new AppConnections(sockets.withTlsInside(tunnels), http2);
   const decisions = new DenialLog(newDenialLogConfig(), { wallMs: () => loop.wallMs(), log });
-  const slots = new SharedSlots(config.slots, config.slotUsage);
   const plane = new DataPlane(
     {
       ...DATA_PLANE_DEFAULTS,
@@ -172,11 +183,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       wheel: loop.wheel,
       random: new SeededRandom(config.seed),
       slots,
-      buckets: new KeyedBuckets(
-        config.buckets.seed,
-        config.buckets.memory,
-        config.buckets.reserved,
-      ),
+      buckets,
       metrics,
       accessLog,
       decisions,

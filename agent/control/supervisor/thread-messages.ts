@@ -63,6 +63,8 @@ export interface ThreadConfig {
   readonly connectionsMax: number;
   /** See proxy/config.ts. */
   readonly callerSlots: { readonly first: number; readonly count: number };
+  /** See WindowBudgetConfig. */
+  readonly windowSlots: { readonly first: number; readonly count: number };
   readonly http: HttpOptions;
   /** Connections still open this long after `drain` are cut. */
   readonly drainTimeoutMs: number;

@@ -45,6 +45,7 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
     slotUsage: new SharedArrayBuffer(4096),
     buckets: { memory: new SharedArrayBuffer(16), reserved: 0, seed: [1, 2] as const },
     connectionsMax: 10,
+    windowSlots: { first: 8, count: 2 },
     callerSlots: { first: 0, count: 2 },
     http: {
       headersMax: 100,

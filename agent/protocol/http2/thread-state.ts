@@ -1,6 +1,7 @@
 // State shared by all HTTP/2 connections of one thread.
 import type { Timers } from "../../base/clock.ts";
 import type { Scratch } from "../../base/net/net.ts";
+import type { WindowBudget } from "../../base/net/window-budget.ts";
 import { HEAD_LIMITS, type HeadLimits, RequestHead, ResponseHead } from "../http1/head.ts";
 import { EncodedHeadCache } from "./encoded-head-cache.ts";
 import { MessageFacts } from "./frames/field-rules.ts";
@@ -24,6 +25,7 @@ export interface Http2Deps {
   /** Counts received heads and trailers, because one event may bring many. */
   readonly arrivals: { messages: number };
   readonly timers: Timers;
+  readonly budget: WindowBudget;
   /** A staging buffer of at least 16 KiB plus EDIT_HEADROOM. */
   readonly stage: Scratch;
   readonly nested: NestedInput;
@@ -54,7 +56,7 @@ export const sharedByThread = (
   headersMax: number,
   deps: Pick<
     Http2Deps,
-    "soon" | "now" | "arrivals" | "timers" | "stage" | "webSocketKeys" | "bug" | "count"
+    "soon" | "now" | "arrivals" | "timers" | "budget" | "stage" | "webSocketKeys" | "bug" | "count"
   >,
 ): Http2Deps => ({
   ...deps,

@@ -12,6 +12,7 @@ import {
   type Socket,
 } from "node:net";
 import { countLent } from "../../../test/support/base/buffer-leaks.ts";
+import { TestWindowBudget } from "../../../test/support/base/window-budget.ts";
 import { endpoint, snapshot, VIP, workload } from "../../../test/support/mesh/mesh-fixture.ts";
 import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
@@ -83,6 +84,7 @@ describe.each([
       {
         network: smallBuffers(loop),
         http2: sharedByThread(DATA_PLANE_DEFAULTS.headersMax, {
+          budget: new TestWindowBudget(),
           soon: (task) => loop.again({ onReady: task }),
           now: () => loop.nowMs(),
           arrivals: loop,

@@ -23,6 +23,7 @@ import { DATA_PLANE_DEFAULTS } from "../../../agent/proxy/connection/config.ts";
 import { DataPlane } from "../../../agent/proxy/data-plane.ts";
 import { ALPN_HTTP } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
+import { TestWindowBudget } from "../../support/base/window-budget.ts";
 import { snapshot } from "../../support/mesh/mesh-fixture.ts";
 
 const RECEIVE_AT = 0;
@@ -94,6 +95,7 @@ export function planeOf(
   sharesConnections = false,
 ): DataPlane {
   const http2 = sharedByThread(DATA_PLANE_DEFAULTS.headersMax, {
+    budget: new TestWindowBudget(),
     soon: (task) => void tasks.push(task),
     now: () => 1_000,
     arrivals: { messages: 0 },

@@ -5,6 +5,7 @@ import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
 import { FLAG, FRAME, PREFACE } from "../../../agent/protocol/http2/frames/frame.ts";
 import { ServerConnection } from "../../../agent/protocol/http2/server-connection.ts";
 import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
+import { TestWindowBudget } from "../base/window-budget.ts";
 import { frameOf } from "./http2-end.ts";
 
 export const HEADERS_MAX = 20;
@@ -36,6 +37,7 @@ export abstract class VirtualConnectionEnd {
     reset() {},
   };
   protected readonly deps = sharedByThread(HEADERS_MAX, {
+    budget: new TestWindowBudget(),
     soon: (task) => void this.#tasks.push(task),
     now: () => 0,
     arrivals: { messages: 0 },

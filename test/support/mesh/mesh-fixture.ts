@@ -51,6 +51,7 @@ import {
 } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
+import { TestWindowBudget } from "../base/window-budget.ts";
 import {
   MemoryFabric,
   type MemoryNetwork,
@@ -317,6 +318,7 @@ export class Host {
     this.recorder = new FlightRecorder(fabric.clock);
     this.#accessLog.recorder = this.recorder;
     const http2 = sharedByThread(options.config?.headersMax ?? DATA_PLANE_DEFAULTS.headersMax, {
+      budget: new TestWindowBudget(),
       soon: (task) => void fabric.clock.after(0, task),
       now: () => fabric.clock.nowMs(),
       arrivals: this.arrivals,

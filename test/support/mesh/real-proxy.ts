@@ -21,6 +21,7 @@ import { DATA_PLANE_DEFAULTS } from "../../../agent/proxy/connection/config.ts";
 import { DataPlane } from "../../../agent/proxy/data-plane.ts";
 import { ALPN_HTTP } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
+import { TestWindowBudget } from "../base/window-budget.ts";
 import { snapshot } from "./mesh-fixture.ts";
 
 export interface RealPlane {
@@ -63,6 +64,7 @@ export function realPlane(
   loop.onIterationEnd = () => accessLog.flush();
   const metrics = new SeriesTable(SERIES_TABLE_DEFAULTS, () => {});
   const http2 = sharedByThread(DATA_PLANE_DEFAULTS.headersMax, {
+    budget: new TestWindowBudget(),
     soon: (task) => loop.again({ onReady: task }),
     now: () => loop.nowMs(),
     arrivals: loop,
