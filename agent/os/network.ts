@@ -10,7 +10,7 @@ import type {
   StreamHandler,
 } from "../base/net/net.ts";
 import { err, type Result } from "../base/result.ts";
-import { type Loop, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
+import { type Loop, RECEIVE_AT, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
 import { connectTcp, connectUnix } from "./loop/socket.ts";
 import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "./sys/marks.ts";
 import { OwnSources } from "./tcp/source-address.ts";
@@ -26,6 +26,8 @@ export class OsNetwork implements Network {
   readonly scratch: Scratch;
   /** A region of the arena reserved for this use, including EDIT_HEADROOM. */
   readonly stage: Scratch;
+  /** The region from which streams deliver, including EDIT_HEADROOM. See StreamHandler.copiesInput. */
+  readonly receiveRegion: Scratch;
   readonly #loop: Loop;
   readonly #mesh: MeshTls;
   readonly #apps: AppDials;
@@ -48,6 +50,7 @@ export class OsNetwork implements Network {
     this.#tlsOriginator = new TlsOriginator(loop, this.#sources, log, credentialDirs);
     const { bytes } = loop.arena;
     this.scratch = { bytes, start: SCRATCH_AT, end: SCRATCH_END };
+    this.receiveRegion = { bytes, start: RECEIVE_AT, end: SCRATCH_AT };
     this.stage = { bytes, start: STAGE_AT, end: STAGE_AT + STAGE_BYTES };
   }
 

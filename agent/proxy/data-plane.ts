@@ -19,6 +19,7 @@ import { poolText } from "./context/app-cluster.ts";
 import {
   type Arrival,
   appClusterName,
+  appTarget,
   byPeerAuthentication,
   callerOf,
   deniedAt,
@@ -331,10 +332,11 @@ export class DataPlane implements ProxyContext {
         port: inbound?.at.port.appPort,
       });
     if (inbound === undefined) this.refuse(stream, "not_declared", { destination });
-    else if (inbound.workload.selector.is === "agent" && stream.mesh?.alpn !== ALPN_CONNECT_CHECK)
+    else if (stream.mesh?.alpn === ALPN_CONNECT_CHECK) {
+      const app = appTarget(inbound, arrival, { address: stream.peerAddress });
+      new ConnectCheckServer(this.context, app, stream);
+    } else if (inbound.workload.selector.is === "agent")
       this.#enterGateway(stream, inbound.at.port.appPort, callerOf(arrival, stream).identity);
-    else if (stream.mesh?.alpn === ALPN_CONNECT_CHECK)
-      new ConnectCheckServer(this, arrival, stream);
     else if (violatesStrictMtls(callerOf(arrival, stream), inbound.at.port)) {
       this.refuse(stream, "plaintext_to_strict", {
         ...deniedAt(inbound),

@@ -40,10 +40,7 @@ export function startConnectCheck(
   );
   return {
     onReply: (...reply) => forgotten.onReply(...reply),
-    close() {
-      calls.close();
-      checker.close();
-    },
+    close: () => calls.close(),
   };
 }
 

@@ -69,7 +69,7 @@ export class Drain {
     if (this.#state !== "draining") return;
     const { telemetry, plane, loop, streams, mover, meshTls, send } = this.#deps;
     if (!telemetry.finish() || plane.openConnections > 0) return;
-    if (loop.lingeringStreams > 0 || !streams.isDrained || !mover.isDrained) return;
+    if (loop.lingeringStreams > 0 || !mover.isDrained || !streams.pollDrained()) return;
     if (meshTls.handshakes > 0 && !streams.hasWaited) return;
     this.#state = "drained";
     send({ type: "drained", resources: threadResources() });

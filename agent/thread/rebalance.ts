@@ -140,7 +140,7 @@ export class Rebalancer {
 
   #endIfEmpty(): void {
     const { plane, streams, hasOthers, end } = this.#deps;
-    if (plane.openConnections > 0 || !streams.isDrained || hasOthers()) return;
+    if (plane.openConnections > 0 || hasOthers() || !streams.pollDrained()) return;
     this.#state = "ends";
     end();
   }

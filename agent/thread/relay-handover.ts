@@ -1,8 +1,7 @@
 // Connects a data thread's RelayMover to its sockets, the main thread and systemd, so that TCP
 // relays survive upgrades and restarts.
-import { MESH_ALPN_RESUME } from "../api/session/mesh-wire.ts";
 import type { Log } from "../base/log.ts";
-import { IGNORE, type Network } from "../base/net/net.ts";
+import { IGNORE } from "../base/net/net.ts";
 import { type MovedRelay, type MovedSocket, mapSockets } from "../base/net/relay-state.ts";
 import type {
   HandoverFromThread,
@@ -15,14 +14,13 @@ import { FdPassing } from "../os/tcp/fd-passing.ts";
 import { notifierOf } from "../os/tcp/listener-store.ts";
 import { TcpStream } from "../os/tcp/tcp.ts";
 import type { ThreadCalls } from "../os/thread-listeners.ts";
-import { ResumableStreams } from "../protocol/mesh/tcp/resumable-streams.ts";
+import type { MuxPool } from "../protocol/mesh/mux/pool.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 import type { StoreRelays } from "../proxy/handover/relay-checkpoint.ts";
 import { RelayMover } from "../proxy/handover/relay-mover.ts";
 
 export interface RelayHandoverDeps {
   readonly loop: Loop;
-  readonly network: Network;
   readonly calls: ThreadCalls;
   readonly metrics: SeriesTable;
   readonly log: Log;
@@ -38,7 +36,6 @@ interface RelayHandoverConfig {
 const WARN_EVERY_MS = 1_000;
 
 export class RelayHandover {
-  readonly links: ResumableStreams;
   readonly #config: RelayHandoverConfig;
   readonly #deps: RelayHandoverDeps;
   readonly #claims = new Map<number, (relay: MovedRelay | undefined) => void>();
@@ -49,30 +46,14 @@ export class RelayHandover {
   constructor(config: RelayHandoverConfig, deps: RelayHandoverDeps) {
     this.#config = config;
     this.#deps = deps;
-    const { loop, network, metrics } = deps;
-    this.links = new ResumableStreams(
-      { resumeAlpn: MESH_ALPN_RESUME },
-      {
-        network,
-        timers: loop.wheel,
-        soon: (task) => loop.again({ onReady: task }),
-        randomBytes: (count) => crypto.getRandomValues(new Uint8Array(count)),
-        onCut: () => metrics.counter("ironmesh_mesh_tcp_truncated_total").add(),
-        onResumed: () => metrics.counter("ironmesh_connections_resumed_total").add(),
-        onNotResumed: (reason) => this.#countLost(reason, 1),
-      },
-    );
   }
 
-  /**
-   * Call once. Separate from the constructor, because the data plane's network depends on the
-   * links.
-   */
-  begin(plane: DataPlane): RelayMover {
+  /** Call once. Separate from the constructor, because the streams depend on countLost(). */
+  begin(plane: DataPlane, streams: MuxPool): RelayMover {
     const { notifySocket } = this.#config;
     const { send } = this.#deps;
     this.#mover = new RelayMover(plane, {
-      links: this.links,
+      streams,
       openSocket: (socket) => this.#open(socket),
       park: (relay) => send({ type: "parked", relay: this.#withOriginalDestination(plane, relay) }),
       claim: (key, reply) => {
@@ -80,7 +61,7 @@ export class RelayHandover {
         send({ type: "claim", requestId: this.#requestId, key });
       },
       storeRelays: notifySocket === undefined ? undefined : this.#storeFor(plane, notifySocket),
-      onLost: (reason) => this.#countLost(reason, 1),
+      onLost: (reason) => this.countLost(reason, 1),
     });
     return this.#mover;
   }
@@ -106,12 +87,12 @@ export class RelayHandover {
         return;
       }
       case "lost":
-        this.#countLost(message.reason, message.count);
+        this.countLost(message.reason, message.count);
         return;
     }
   }
 
-  #countLost(reason: string, count: number): void {
+  countLost(reason: string, count: number): void {
     const { loop, metrics, log } = this.#deps;
     metrics.counter("ironmesh_connections_lost_total", { reason }).add(count);
     if (loop.nowMs() - this.#warnedMs < WARN_EVERY_MS) return;

@@ -5,8 +5,6 @@ import type { PublicKey } from "../api/security/jwks.ts";
 import {
   MESH_ALPN_DATAGRAMS,
   MESH_ALPN_HBONE,
-  MESH_ALPN_OPAQUE,
-  MESH_ALPN_RESUME,
   MESH_ALPN_STREAMS,
   MESH_ALPNS,
 } from "../api/session/mesh-wire.ts";
@@ -43,12 +41,11 @@ import { HboneDialer } from "../protocol/http2/pools/hbone-dialer.ts";
 import { sharedByThread } from "../protocol/http2/thread-state.ts";
 import { CrossNetworkDialer } from "../protocol/mesh/cross-network-dialer.ts";
 import { MuxPool } from "../protocol/mesh/mux/pool.ts";
-import { OpaqueStreams } from "../protocol/mesh/tcp/opaque-streams.ts";
 import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
 import { namesOf } from "../proxy/dns/server.ts";
 import { plugins, quota, rls } from "../proxy/filters/chain.ts";
-import { ALPN_HTTP, ALPN_HTTP2_APP } from "../proxy/upstream/mesh-alpn.ts";
+import { STREAM_ALPNS } from "../proxy/upstream/mesh-alpn.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
 import { DemoPorts } from "./demo-ports.ts";
 import { startDns } from "./dns.ts";
@@ -78,7 +75,6 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     ? MESH_ALPNS
     : MESH_ALPNS.filter((one) => one !== MESH_ALPN_DATAGRAMS);
   const meshTls = new MeshTls(loop, alpns, config.resumesSessions ? undefined : 0);
-  meshTls.opaqueAlpns = [MESH_ALPN_OPAQUE, MESH_ALPN_RESUME];
   const metrics = new SeriesTable(SERIES_TABLE_DEFAULTS, (series) =>
     send({ type: "series", series }),
   );
@@ -125,28 +121,26 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   });
   const soon = (task: () => void): void => loop.again({ onReady: task });
   const calls = threadCalls(loop);
-  const handover = new RelayHandover(config, {
-    loop,
-    network: crossNetwork,
-    calls,
-    metrics,
-    log,
-    send,
-  });
-  const opaque = new OpaqueStreams(
-    { alpn: MESH_ALPN_OPAQUE },
-    { network: crossNetwork, links: handover.links },
-  );
-  const streams = new MuxPool(
-    { alpn: ALPN_HTTP, http2Alpn: ALPN_HTTP2_APP, sessionAlpn: MESH_ALPN_STREAMS },
+  const handover = new RelayHandover(config, { loop, calls, metrics, log, send });
+  const streams: MuxPool = new MuxPool(
+    { alpns: STREAM_ALPNS, sessionAlpn: MESH_ALPN_STREAMS },
     {
-      network: opaque,
+      network: crossNetwork,
+      clock: loop,
       timers: loop.wheel,
+      budget,
+      stage: sockets.receiveRegion,
       soon,
       bug,
+      randomBytes: (count) => crypto.getRandomValues(new Uint8Array(count)),
+      boundSource: (target) => meshTls.boundSource(target),
       refuse: (stream) => plane.refuse(stream, "connection_limit", {}),
+      onStream: (stream) => plane.acceptMesh(stream),
       onRetiring: () => plane.closeRetiring(),
-      stage: sockets.stage,
+      onTruncated: () => metrics.counter("ironmesh_mesh_tcp_truncated_total").add(),
+      onResumeRequest: (request, resume) => mover.accept(request, resume),
+      onResumed: () => metrics.counter("ironmesh_connections_resumed_total").add(),
+      onNotResumed: (reason) => handover.countLost(reason, 1),
     },
   );
   loop.onIdle = (): void => {
@@ -220,20 +214,16 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     rekeyElsewhere: (rekey) => send({ type: "udp_rekey", rekey }),
   });
   const { listensIpv6, credentialDirs } = config;
-  const mover = handover.begin(plane);
+  const mover = handover.begin(plane, streams);
   const acceptors: Acceptors = {
     acceptOutbound: (stream, original, workload) =>
       plane.acceptOutbound(stream, original, workload),
     acceptInbound: (stream, original) => plane.acceptInbound(stream, original),
     acceptContainer: (stream, original) => plane.acceptContainer(stream, original),
     acceptMesh: (stream) => {
-      const take = (one: Stream): void => plane.acceptMesh(one);
-      if (streams.accept(stream, take) || opaque.accept(stream, take) || mover.accept(stream))
-        return;
+      if (streams.accept(stream)) return;
       if (stream.mesh?.alpn === MESH_ALPN_DATAGRAMS) datagrams.acceptMesh(stream);
-      else if (stream.mesh?.alpn === MESH_ALPN_HBONE)
-        loop.waitFor(acceptHbone(plane, stream)).catch(bug);
-      else take(stream);
+      else loop.waitFor(acceptHbone(plane, stream)).catch(bug);
     },
     refusedPeer: (reason, address, serverName) =>
       plane.handshakeRefused(reason, address, serverName),

@@ -4,34 +4,19 @@
 import { hostTag } from "./decisions.ts";
 
 /** The protocol inside the TLS connection. */
-export type MeshAlpn =
-  | "ironmesh/2+streams"
-  | "ironmesh/3+opaque"
-  | "ironmesh/3+resume"
-  | "ironmesh/1+datagrams"
-  | "ironmesh/1+connect-check"
-  | "h2";
-/** Multiplexed HTTP/1.1 streams, with resumable tunnels (ADR 13). */
-export const MESH_ALPN_STREAMS: MeshAlpn = "ironmesh/2+streams";
-/** One TCP connection in frames, with an explicit end (ADR 24) and resumption (ADR 73). */
-export const MESH_ALPN_OPAQUE: MeshAlpn = "ironmesh/3+opaque";
-/** A new connection that resumes such a stream. */
-export const MESH_ALPN_RESUME: MeshAlpn = "ironmesh/3+resume";
+export type MeshAlpn = "ironmesh/3+streams" | "ironmesh/1+datagrams" | "h2";
+/** Multiplexed streams, for HTTP, TCP and connect checks (ADR 119). */
+export const MESH_ALPN_STREAMS: MeshAlpn = "ironmesh/3+streams";
 /**
  * Key exchange and liveness for datagrams, which travel over UDP on the same port number (ADR 25).
  */
 export const MESH_ALPN_DATAGRAMS: MeshAlpn = "ironmesh/1+datagrams";
-/** Connect check: tests whether the app is listening (ADR 50). */
-export const MESH_ALPN_CONNECT_CHECK: MeshAlpn = "ironmesh/1+connect-check";
 /** HBONE, from and to peers that are not agents (ADR 30). */
 export const MESH_ALPN_HBONE: MeshAlpn = "h2";
 /** The accepted protocols, in order of preference. */
 export const MESH_ALPNS: readonly MeshAlpn[] = [
   MESH_ALPN_STREAMS,
-  MESH_ALPN_OPAQUE,
-  MESH_ALPN_RESUME,
   MESH_ALPN_DATAGRAMS,
-  MESH_ALPN_CONNECT_CHECK,
   MESH_ALPN_HBONE,
 ];
 

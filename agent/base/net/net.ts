@@ -77,12 +77,11 @@ export interface Stream {
    */
   release?(mayRelease: (fd: number) => boolean): boolean;
   /**
-   * On a MuxStream: notifies the dialling agent that a resumable stream follows the next 101.
-   * Returns false if that agent does not support them.
+   * On a TLS connection to an agent: survives an outage of 20 s, instead of failing within 3 s.
+   * `onSilence` is called at that earlier time, with the monotonic time of the peer's last sign of
+   * life.
    */
-  announceLink?(): boolean;
-  /** On the dialling side, after announceLink(): the target at which the stream is resumed. */
-  readonly linkTarget?: MeshTarget | undefined;
+  tolerateLoss?(onSilence: (sinceMs: number) => void): void;
   /**
    * On a stream accepted from an agent: like reset(), and reports that no byte has reached the app.
    * That agent may then try another endpoint (ADR 99).
@@ -151,6 +150,11 @@ export interface Stream {
 }
 
 export interface StreamHandler {
+  /**
+   * True if onData() neither edits its bytes nor pauses. A TLS stream then passes the runtime's own
+   * buffer, of any length, and leaves the arena's receive region to the handler.
+   */
+  readonly copiesInput?: boolean;
   /**
    * A dialled stream has connected, and a mesh stream has verified its peer's identity. Use
    * `stream` from now on: it may differ from the one that dial() returned.
@@ -251,7 +255,7 @@ export interface PlainTarget {
    * The source port to use with `from`, if available. Some apps trust ports below 1024, and the
    * host cannot spare a port for each client.
    */
-  readonly fromPort?: number;
+  readonly fromPort?: number | undefined;
   /** The port may be a container's published port. */
   readonly isPublished?: true | undefined;
   /** The client may be a container on the same bridge. */

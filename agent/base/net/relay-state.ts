@@ -1,5 +1,5 @@
 // Serializable state of a relayed TCP connection, so that another thread or process can continue it
-// (ADR 73). Sockets move as descriptors. TLS connections cannot move, so a link (a ResumableStream
+// (ADR 73). Sockets move as descriptors. TLS connections cannot move, so a link (a mux stream
 // between two agents) moves as an id and two offsets.
 import type { MeshPeer, MeshTarget, OriginalDestination, Stream } from "./net.ts";
 
@@ -26,7 +26,7 @@ export interface MovedSocket {
 
 export interface MovedLink {
   readonly is: "link";
-  /** 128 random bits in hex. A secret of the two agents, which is never logged. */
+  /** Hex, with 128 random bits. A secret of the two agents, which is never logged. */
   readonly id: string;
   readonly peer: MeshPeer;
   readonly peerAddress: string;
@@ -85,10 +85,10 @@ export interface LinkOwner {
 }
 
 /** A plain socket or a link. */
-export interface MovableStream extends Stream {
+export interface Movable {
   readonly canMove: boolean;
   /** Links only. */
-  owner?: LinkOwner | undefined;
+  setOwner?(owner: LinkOwner): void;
   /**
    * Returns true if moveOut() may be called now. Otherwise a link asks its peer to pause, and then
    * calls its owner's park().
@@ -105,8 +105,14 @@ export interface MovableStream extends Stream {
   markCheckpointed(): void;
 }
 
-export const movableOf = (stream: Stream | undefined): MovableStream | undefined =>
-  stream !== undefined && "moveOut" in stream ? (stream as MovableStream) : undefined;
+export type MovableStream = Stream & Movable;
+
+/** A socket moves by itself, and a mux stream by its `resumption`. */
+export function movableOf(stream: Stream | undefined): Movable | undefined {
+  if (stream === undefined) return undefined;
+  if ("resumption" in stream) return stream.resumption as Movable;
+  return "moveOut" in stream ? (stream as MovableStream) : undefined;
+}
 
 export const NO_BYTES = new Uint8Array(0);
 
@@ -117,7 +123,7 @@ export const waitMsOf = (isAnnounced: boolean): number => (isAnnounced ? 20_000 
 
 /**
  * Maximum repeats of the wait while other links of the same peer are being resumed. Thousands of
- * handshakes take time on a busy host.
+ * them take time on a busy host.
  */
 export const WAITS_MAX = 6;
 

@@ -43,10 +43,13 @@ import {
   SHUT_WR,
 } from "../sys/libc.ts";
 
-/** Read size. It bounds the bytes buffered per connection when the other side is slow. */
-const READ_BYTES = 32_768;
+/**
+ * Read size. It bounds the bytes buffered per connection when the other side is slow. With the
+ * headers of frames and TLS records, it fits into one 64 KiB segment of the kernel.
+ */
+const READ_BYTES = 64_000;
 /** Maximum consecutive reads of one socket before other sockets and the runtime are served. */
-const READS_MAX = 8;
+const READS_MAX = 4;
 /** How long unsent bytes may linger after close(). */
 const LINGER_MAX_MS = 30_000;
 /**

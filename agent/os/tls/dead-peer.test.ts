@@ -11,7 +11,7 @@ function watchOnOldKernel(info: { unacked: number; retransmits: number }) {
   const clock = new VirtualClock();
   const buffer = new ArrayBuffer(1 << 20);
   const arena = { words: new Int32Array(buffer), bytes: new Uint8Array(buffer) };
-  const seen = { userTimeoutMs: 0, isUnanswered: false };
+  const seen = { userTimeoutMs: 0, isUnanswered: false, isDead: false };
   const startMs = clock.nowMs();
   const libc = {
     getsockopt(_fd: number, _level: number, _name: number, at: number, lengthAt: number): number {
@@ -31,8 +31,11 @@ function watchOnOldKernel(info: { unacked: number; retransmits: number }) {
   const loop = { arena, libc, wheel: clock, at: (at: number) => at, nowMs: () => clock.nowMs() };
   new PeerWatch(loop as unknown as Loop, 3, {
     onAllAcked: () => undefined,
-    onPeerDead: () => {
+    onPeerSilent: () => {
       seen.isUnanswered = true;
+    },
+    onPeerDead: () => {
+      seen.isDead = true;
     },
   });
   return { clock, seen };
@@ -49,4 +52,12 @@ test("on Linux 4.18 a dead peer is noticed within 3 s", () => {
   const { clock, seen } = watchOnOldKernel({ unacked: 1, retransmits: 2 });
   clock.pass(3_000);
   expect(seen.isUnanswered).toBe(true);
+});
+
+test("a connection that tolerates loss ends after 30 s of silence", () => {
+  const { clock, seen } = watchOnOldKernel({ unacked: 1, retransmits: 2 });
+  clock.pass(29_000);
+  expect(seen.isDead).toBe(false);
+  clock.pass(2_000);
+  expect(seen.isDead).toBe(true);
 });

@@ -16,7 +16,11 @@ import { SOL_TCP, TCP_INFO, TCP_USER_TIMEOUT } from "../sys/libc.ts";
  * (setLiveness and setTolerantLiveness).
  */
 const SILENCE_MS = 2_000;
+/** The same for a connection that tolerates loss. TCP retransmits after about 13 s and 26 s. */
+const TOLERATED_SILENCE_MS = 30_000;
 const POLL_EVERY_MS = 500;
+/** The resolution of the times in TCP_INFO, at worst. */
+const KERNEL_TICK_MS = 10;
 /**
  * How long a peer with a zero window may take to respond. A dead peer is detected after at most
  * twice this time.
@@ -46,7 +50,9 @@ export const leaveToKernel = (loop: Loop, fd: number): void => {
 export interface Watched {
   /** Everything is acknowledged. The watch has ended. */
   onAllAcked(): void;
-  /** The peer is dead. The watch has ended. */
+  /** The peer has acknowledged nothing for SILENCE_MS, since `sinceMs` on the loop's clock. */
+  onPeerSilent(sinceMs: number): void;
+  /** The silence has lasted TOLERATED_SILENCE_MS. The connection must be closed. */
   onPeerDead(): void;
 }
 
@@ -62,6 +68,7 @@ export class PeerWatch {
   /** Acknowledged bytes modulo 2^32, and the time at which that count last changed. */
   #acked = -1;
   #stuckSinceMs = 0;
+  #isSilent = false;
 
   constructor(loop: Loop, fd: number, watched: Watched) {
     this.#loop = loop;
@@ -91,12 +98,19 @@ export class PeerWatch {
       return;
     }
     const nowMs = loop.nowMs();
-    if (isWindowClosed(loop)) this.#pollZeroWindow(nowMs);
-    else if (isSilent(loop) && nowMs - this.#sinceMs >= SILENCE_MS) {
-      this.#watched.onPeerDead();
-      return;
-    } else this.#setUserTimeout(0);
     this.#timer = this.#schedulePoll();
+    if (isWindowClosed(loop)) this.#pollZeroWindow(nowMs);
+    else this.#pollSilence(nowMs);
+  }
+
+  #pollSilence(nowMs: number): void {
+    const silentMs = Math.min(word(this.#loop, LAST_ACK_RECEIVED_AT), nowMs - this.#sinceMs);
+    const wasSilent = this.#isSilent;
+    this.#isSilent = silentMs >= SILENCE_MS;
+    this.#setUserTimeout(0);
+    if (silentMs >= TOLERATED_SILENCE_MS) this.#watched.onPeerDead();
+    else if (this.#isSilent && !wasSilent)
+      this.#watched.onPeerSilent(nowMs - silentMs - KERNEL_TICK_MS);
   }
 
   #pollZeroWindow(nowMs: number): void {
@@ -126,8 +140,6 @@ function readInfo(loop: Loop, fd: number): boolean {
   return got === 0 && (loop.arena.words[LENGTH_AT >> 2] as number) >= NOT_SENT_AT + 4;
 }
 const word = (loop: Loop, at: number): number => loop.arena.words[(INFO_AT + at) >> 2] as number;
-
-const isSilent = (loop: Loop): boolean => word(loop, LAST_ACK_RECEIVED_AT) >= SILENCE_MS;
 
 /**
  * True if all sent data is acknowledged, or hit a window that had already closed. The rest is

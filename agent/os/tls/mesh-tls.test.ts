@@ -10,7 +10,7 @@ import {
   testIntermediate,
   testLeaf,
 } from "../../../test/support/security/test-pki.ts";
-import { MESH_ALPN_OPAQUE, MESH_ALPN_STREAMS, MESH_ALPNS } from "../../api/session/mesh-wire.ts";
+import { MESH_ALPN_STREAMS, MESH_ALPNS } from "../../api/session/mesh-wire.ts";
 import type {
   CloseReason,
   MeshRefusal,
@@ -186,7 +186,7 @@ test("consecutive short writes are all accepted", async () => {
   const text = await new Promise<string>((resolve) => {
     let received = "";
     mesh.dial(
-      { is: "mesh", ...target, as: A, alpn: MESH_ALPN_OPAQUE, peers: [B] },
+      { is: "mesh", ...target, as: A, alpn: MESH_ALPN_STREAMS, peers: [B] },
       {
         ...quiet,
         onOpen: (s) => {
@@ -515,7 +515,7 @@ test("a paused stream delivers nothing until it is resumed, then everything in o
   };
   const target = { address: "127.0.0.1", port: server.port, serverName: NAME };
   mesh.dial(
-    { is: "mesh", as: A, alpn: MESH_ALPN_OPAQUE, peers: [B], ...target },
+    { is: "mesh", as: A, alpn: MESH_ALPN_STREAMS, peers: [B], ...target },
     { ...quiet, onOpen: push, onWritable: push },
   );
   await ended.promise;
@@ -557,7 +557,7 @@ test("a peer whose app reads nothing for seconds keeps its connection and every 
       address: "127.0.0.1",
       port: server.port,
       serverName: NAME,
-      alpn: MESH_ALPN_OPAQUE,
+      alpn: MESH_ALPN_STREAMS,
     };
     mesh.dial(
       { is: "mesh", ...target, as: A, peers: [B] },

@@ -15,7 +15,7 @@ import {
   type StreamHandler,
 } from "../../base/net/net.ts";
 import type { Loop } from "../loop/loop.ts";
-import { connectTcp, setTolerantLiveness } from "../loop/socket.ts";
+import { connectTcp } from "../loop/socket.ts";
 import { OwnSources } from "../tcp/source-address.ts";
 import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
@@ -86,8 +86,6 @@ const HANDSHAKES_MAX = 1_024;
 const TLS_1_3 = 0x0304;
 
 export class MeshTls {
-  /** The ALPNs of opaque TCP. Their connections get setTolerantLiveness(). */
-  opaqueAlpns: readonly string[] = [];
   readonly #loop: Loop;
   readonly #runtime: TlsRuntime;
   readonly #view: Buffer;
@@ -292,6 +290,11 @@ export class MeshTls {
     return socket.data.peerExpiry.isExpired;
   }
 
+  /** Returns the target's `source` if a dial would bind it. */
+  boundSource({ source, address }: MeshTarget): string | undefined {
+    return this.#sources.find(source, address)?.address;
+  }
+
   dial(target: MeshTarget, handler: StreamHandler): Stream {
     const stream = new TlsStream(this.#loop, this.#view, handler);
     stream.peerAddress = target.address;
@@ -391,10 +394,9 @@ export class MeshTls {
     return `${this.#generation} ${as} ${address} ${port} ${serverName} ${peers.join(" ")}`;
   }
 
-  #open({ data: stream, fd }: RawSocket, peer: MeshPeer): void {
+  #open({ data: stream }: RawSocket, peer: MeshPeer): void {
     stream.mesh = peer;
     stream.setOpen();
-    if (this.opaqueAlpns.includes(peer.alpn)) setTolerantLiveness(this.#loop, fd);
   }
 
   /** Returns false if the peer was rejected. */

@@ -17,7 +17,7 @@ import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { TlsFacts, TlsParameters } from "../../base/net/tls-settings.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
 import { unackedBytes } from "../loop/shared-socket.ts";
-import { localEnd, localEndText, setLiveness } from "../loop/socket.ts";
+import { localEnd, localEndText, setLiveness, setTolerantLiveness } from "../loop/socket.ts";
 import { releaseChunk } from "../sys/memory.ts";
 import { certificateFacts } from "./client-certificate.ts";
 import { leaveToKernel, PeerWatch, type Watched } from "./dead-peer.ts";
@@ -119,6 +119,7 @@ export class TlsStream implements Stream, Watched {
   #socket: RawSocket | undefined;
   readonly #isWatched: boolean;
   #watch: PeerWatch | undefined;
+  #onSilence: ((sinceMs: number) => void) | undefined;
   #isOpen = false;
   #isClosed = false;
   #isPaused = false;
@@ -239,6 +240,11 @@ export class TlsStream implements Stream, Watched {
    * it.
    */
   #deliver(chunk: Uint8Array): void {
+    if (this.handler.copiesInput === true) this.handler.onData(this, chunk, 0, chunk.length);
+    else this.#deliverFromArena(chunk);
+    releaseChunk(chunk, this.#loop);
+  }
+  #deliverFromArena(chunk: Uint8Array): void {
     const bytes = this.#loop.arena.bytes;
     for (let at = 0; at < chunk.length; at += RECEIVE_BYTES) {
       if (this.#isPaused) {
@@ -251,7 +257,6 @@ export class TlsStream implements Stream, Watched {
       if (isPoisoned) bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + part.length + EDIT_HEADROOM);
       if (this.#isClosed) break;
     }
-    releaseChunk(chunk, this.#loop);
   }
   writable(): void {
     this.#loop.onProgress();
@@ -299,8 +304,15 @@ export class TlsStream implements Stream, Watched {
   onAllAcked(): void {
     this.#watch = undefined;
   }
+  tolerateLoss(onSilence: (sinceMs: number) => void): void {
+    this.#onSilence = onSilence;
+    if (this.isOpen && this.#socket !== undefined) setTolerantLiveness(this.#loop, this.#socket.fd);
+  }
+  onPeerSilent(sinceMs: number): void {
+    if (this.#onSilence === undefined) this.fail("ETIMEDOUT");
+    else this.#onSilence(sinceMs);
+  }
   onPeerDead(): void {
-    this.#watch = undefined;
     this.fail("ETIMEDOUT");
   }
   /** Resets the connection, and reports `code` to the handler. */

@@ -156,7 +156,7 @@ function callerOf(mesh: MeshFixture) {
     );
     mesh.clock.pass(thenMs);
   };
-  return { checker, results, call };
+  return { results, call };
 }
 
 test("later checks do not wait behind lost probes, and their probe also resolves the earlier checks", () => {
@@ -168,17 +168,18 @@ test("later checks do not wait behind lost probes, and their probe also resolves
   probes.isLosing = false;
   call(100);
   expect(results).toEqual(Array(5).fill("up"));
+  mesh.clock.pass(5_000);
+  expect(results).toHaveLength(5);
   expect([probes.open, mesh.bugs]).toEqual([0, []]);
 });
 
-test("an unresponsive app gets at most one probe per check, two at a time, and counts as silent", () => {
+test("an unresponsive app gets at most one probe per check, and counts as silent", () => {
   const mesh = meshOf();
   const { results, call } = callerOf(mesh);
   const probes = loseProbes(mesh);
   call(1_000);
   expect(probes.lost).toBe(1);
   for (let i = 0; i < 20; i++) call(100);
-  expect(probes).toMatchObject({ lost: 21, open: 2 });
   mesh.clock.pass(6_000);
   expect(results).toEqual(Array(21).fill("silent"));
   expect([probes.lost, probes.open, mesh.bugs]).toEqual([21, 0, []]);
@@ -186,10 +187,12 @@ test("an unresponsive app gets at most one probe per check, two at a time, and c
 
 test("probes end when the requesting connection closes", () => {
   const mesh = meshOf();
-  const { checker, call } = callerOf(mesh);
+  const { call } = callerOf(mesh);
   const probes = loseProbes(mesh);
   for (let i = 0; i < 3; i++) call(100);
-  checker.close();
+  mesh.server.network.unlisten(15_008);
+  mesh.fabric.faultAt = (stream) => stream.mesh && { is: "peer_resets" };
+  call(100);
   mesh.clock.pass(100);
   expect([probes.open, mesh.bugs]).toEqual([0, []]);
 });
@@ -227,4 +230,12 @@ test("a check is retried if the remote agent resets before replying", () => {
   };
   expect(check(mesh, new ConnectChecker(mesh.client.plane))).toBe("refused");
   expect(connections).toBe(2);
+});
+
+test("a port that the remote host has removed is refused, also over an open session", () => {
+  const mesh = meshOf();
+  const { results, call } = callerOf(mesh);
+  mesh.swapServer({ workloads: [] });
+  call(100);
+  expect(results).toEqual(["refused"]);
 });

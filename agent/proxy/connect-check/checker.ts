@@ -20,9 +20,15 @@ import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import { ALPN_CONNECT_CHECK, ALPN_HBONE } from "../upstream/mesh-alpn.ts";
-import { ConnectCheckClient } from "./client.ts";
-import { PROBE_TIMEOUT_MS, probe, ROUND_MS } from "./probe.ts";
+import { queryAgent } from "./client.ts";
+import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 
+/**
+ * Connections that arrive during a check of their server share the next check. They wait at most
+ * this long for the running one, which may have lost a packet that TCP retransmits only after a
+ * second.
+ */
+const ROUND_MS = 50;
 /** Number of endpoints probed concurrently. */
 const CONCURRENT_PROBES = 3;
 
@@ -33,20 +39,22 @@ const LOOKUP_POLL_MS = 16;
 /** `unresolved`: the targets depend on a host name that is still being resolved. */
 type Dials = readonly DialTarget[] | "unresolved" | undefined;
 
-/** One running check of a destination, and the requests that arrived after it started. */
-interface Round {
-  readonly startMs: number;
-  readonly later: OnConnectResult[];
+/** The calls that wait for one destination. They are numbered from 0, in order of arrival. */
+interface Queue {
+  readonly waiting: OnConnectResult[];
+  /** The number of the first waiting call. */
+  first: number;
+  /** The latest check began at this time, and applies to the calls before `checkedUpTo`. */
+  checkedMs: number;
+  checkedUpTo: number;
 }
 
 export class ConnectChecker {
   readonly #proxy: ProxyContext;
-  readonly #peers: ConnectCheckClient;
-  readonly #rounds = new Map<string, Round>();
+  readonly #queues = new Map<string, Queue>();
 
   constructor(proxy: ProxyContext) {
     this.#proxy = proxy;
-    this.#peers = new ConnectCheckClient(proxy.context);
   }
 
   /**
@@ -55,21 +63,26 @@ export class ConnectChecker {
    */
   check(call: PendingConnect, report: OnConnectResult): void {
     const key = `${call.isLocal} ${call.to.address} ${call.to.port}`;
-    const startMs = this.#proxy.context.nowMs();
-    const running = this.#rounds.get(key);
-    if (running !== undefined && startMs - running.startMs < ROUND_MS) {
-      running.later.push(report);
-      return;
+    let queue = this.#queues.get(key);
+    if (queue === undefined) {
+      queue = { waiting: [], first: 0, checkedMs: Number.NEGATIVE_INFINITY, checkedUpTo: 0 };
+      this.#queues.set(key, queue);
     }
-    const round: Round = { startMs, later: [] };
-    this.#rounds.set(key, round);
+    queue.waiting.push(report);
+    if (this.#proxy.context.nowMs() - queue.checkedMs >= ROUND_MS) this.#serve(key, queue, call);
+  }
+
+  #serve(key: string, queue: Queue, call: PendingConnect): void {
+    const upTo = queue.first + queue.waiting.length;
+    queue.checkedMs = this.#proxy.context.nowMs();
+    queue.checkedUpTo = upTo;
     this.#check(call, (result) => {
-      if (this.#rounds.get(key) === round) this.#rounds.delete(key);
-      report(result);
-      if (round.later.length > 0)
-        this.check(call, (next) => {
-          for (const one of round.later) one(next);
-        });
+      if (upTo <= queue.first) return; // a later check has finished first
+      const reports = queue.waiting.splice(0, upTo - queue.first);
+      queue.first = upTo;
+      if (queue.waiting.length === 0) this.#queues.delete(key);
+      else if (queue.checkedUpTo === upTo) this.#serve(key, queue, call);
+      for (const report of reports) report(result);
     });
   }
 
@@ -93,13 +106,9 @@ export class ConnectChecker {
       ).start(report);
   }
 
-  close(): void {
-    this.#peers.close();
-  }
-
   #probeOne(dial: DialTarget, report: OnConnectResult): void {
     if (dial.is === "plain") probe(this.#proxy.context, dial, report);
-    else this.#peers.query(dial, report);
+    else queryAgent(this.#proxy.context, dial, report);
   }
 
   /**

@@ -14,12 +14,6 @@ import type { ThreadContext } from "../connection/thread-context.ts";
  * new check.
  */
 export const PROBE_TIMEOUT_MS = 5_000;
-/**
- * Connections that arrive during a check of their server share the next check. They wait at most
- * this long for the running one, which may have lost a packet that TCP retransmits only after a
- * second.
- */
-export const ROUND_MS = 50;
 
 const RESULT_BY_ERRNO: Readonly<Record<string, ConnectResult>> = {
   ECONNREFUSED: "refused",

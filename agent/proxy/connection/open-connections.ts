@@ -15,7 +15,7 @@ export interface MovableConnection {
    * the connection is open.
    */
   move(): void;
-  /** See MovableStream. */
+  /** See Movable. */
   describeKept(): MovedRelay | "later" | "never";
   markKept(): void;
 }

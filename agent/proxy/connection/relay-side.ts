@@ -3,11 +3,12 @@ import { concat } from "../../base/bytes.ts";
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import {
   type LinkOwner,
-  type MovableStream,
+  type Movable,
   type MovedSide,
   movableOf,
   NO_BYTES,
 } from "../../base/net/relay-state.ts";
+import { isViaGateway } from "../../policy/networks.ts";
 import { SendBuffer } from "../buffers/send-buffer.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { ThreadContext } from "./thread-context.ts";
@@ -54,7 +55,7 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
     this.stream = stream;
     this.isConnected = true;
     stream.resetIfAbandoned?.();
-    if (this.isResumable) (stream as MovableStream).owner = this;
+    movableOf(stream)?.setOwner?.(this);
   }
 
   /** Prepares for another stream, which gets the retained bytes again. */
@@ -79,12 +80,12 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
   // ---- moving to another process
 
   /** Undefined if the stream cannot move, or cannot move now. */
-  get movable(): MovableStream | undefined {
+  get movable(): Movable | undefined {
     const stream = this.isConnected ? movableOf(this.stream) : undefined;
     return stream?.canMove === true ? stream : undefined;
   }
   get isResumable(): boolean {
-    return movableOf(this.stream)?.mesh !== undefined;
+    return movableOf(this.stream)?.setOwner !== undefined;
   }
 
   get canPark(): boolean {
@@ -104,7 +105,7 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
     other.#isFrozen = false;
   }
 
-  moveOut(stream: MovableStream): MovedSide {
+  moveOut(stream: Movable): MovedSide {
     const { end, unsent, unread } = stream.moveOut();
     return {
       end,
@@ -114,8 +115,12 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
     };
   }
 
-  /** See MovableStream.describeKept(). */
+  /** See Movable.checkpoint(). */
   describeKept(): MovedSide | "later" | "never" {
+    // A cross-network gateway resets connections when the host behind it dies, so there a reset
+    // does not show that the host is alive.
+    const peer = this.stream?.mesh;
+    if (peer !== undefined && isViaGateway(peer)) return "never";
     const end = this.movable?.checkpoint() ?? "never";
     if (typeof end === "string") return end;
     if (this.sendBuffer.unsentBytes > 0) return "later";
@@ -124,7 +129,7 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
 
   /**
    * End of stream need not be saved: a socket reports it again, and a resumable stream stores its
-   * own. A resumable stream also stores its unread bytes, which count against the thread's limit
+   * own. A resumable stream also stores its unread bytes, which count against the window budget
    * there.
    */
   restore(own: MovedSide, other: MovedSide): void {

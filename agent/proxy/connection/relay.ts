@@ -247,13 +247,6 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     if (end > start) this.forward(this.#up, bytes, start, end);
   }
 
-  /** Accounts for bytes that were sent downstream directly, bypassing the relay. */
-  notePreface(bytes: number): void {
-    this.#down.sentBytes += bytes;
-    this.#hasData = true;
-    this.#context.markActive(this);
-  }
-
   downstreamEnded(): void {
     this.#down.hasEnded = true;
     this.passEnd(this.#down);

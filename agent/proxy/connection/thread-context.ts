@@ -12,7 +12,6 @@ import {
   RequestHead,
   ResponseHead,
 } from "../../protocol/http1/head.ts";
-import type { ResumableStreams } from "../../protocol/mesh/tcp/resumable-streams.ts";
 import { BufferPool } from "../buffers/buffer-pool.ts";
 import { CallerShares, type Share } from "./caller-shares.ts";
 import { describeCaller, externalCallerIn } from "./callers.ts";
@@ -52,7 +51,6 @@ class ProtectedTask implements Due {
 
 /** Services that relays need to move to another process (agent/proxy/handover/relay-mover.ts). */
 export interface RelayMoves {
-  readonly links: ResumableStreams;
   /** True if this process was replaced and no other process accepts its relays. */
   readonly isStranded: boolean;
   opened(): void;

@@ -12,16 +12,13 @@ import {
 } from "../../../test/support/mesh/mesh-fixture.ts";
 import type { MovingHost } from "../../../test/support/mesh/moving-host.ts";
 import { type Kind, MovingMesh, type Pair } from "../../../test/support/mesh/moving-mesh.ts";
+import { controlKindsIn, muxFrame, openFrame } from "../../../test/support/network/mux-frames.ts";
+import { MESH_ALPN_STREAMS } from "../../api/session/mesh-wire.ts";
 import { bytesOf, concat } from "../../base/bytes.ts";
 import type { MovedLink } from "../../base/net/relay-state.ts";
 import { HEAD_LIMITS, RequestHead } from "../../protocol/http1/head.ts";
 import { readRequestHead } from "../../protocol/http1/read-request.ts";
-import {
-  CONTROL,
-  type Resume,
-  writeControl,
-  writeResume,
-} from "../../protocol/mesh/tcp/control-frame.ts";
+import { FRAME, type Resume, writeResume } from "../../protocol/mesh/mux/frame.ts";
 import { mutateHead } from "../filters/mutations.ts";
 import { HeadView, storedView, viewOf } from "../http/request/head-view.ts";
 
@@ -102,7 +99,9 @@ test("a connection with a paused reader moves, and moves do not increase its buf
   const mesh = new MovingMesh({ network: { windowBytes: 8_192 } });
   const { client, app } = mesh.connect("mesh");
   client.stream?.pause();
-  app.send("x".repeat(300_000));
+  app.send("x".repeat(600_000));
+  mesh.pass(3_000);
+  mesh.called.upgrade(); // returns the credit for the bytes in the client's socket
   mesh.pass(3_000);
   const unsent = app.unsentBytes;
   expect(unsent).toBeGreaterThan(200_000);
@@ -113,7 +112,7 @@ test("a connection with a paused reader moves, and moves do not increase its buf
   expect([app.unsentBytes, client.closed]).toEqual([unsent, undefined]);
   client.stream?.resume();
   mesh.pass(2_000);
-  expect(client.bytesReceived).toBe(300_000);
+  expect(client.bytesReceived).toBe(600_000);
 });
 
 test("a client that half-closes before the 101 still gets the tunnel's bytes", () => {
@@ -200,6 +199,15 @@ describe("policy", () => {
 });
 
 describe("a hostile member", () => {
+  function dialSession(mesh: MovingMesh, as = CLIENT_ID): TextEnd {
+    const end = new TextEnd();
+    const to = { address: "10.0.0.2", port: 15008, serverName: SERVER_NAME, peers: [SERVER_ID] };
+    const target = { is: "mesh", ...to, as, alpn: MESH_ALPN_STREAMS } as const;
+    end.attach(mesh.fabric.host("10.0.0.9").dial(target, end));
+    end.send(muxFrame(FRAME.secret, 0, new Uint8Array(16)));
+    return end;
+  }
+
   /**
    * Restarts the caller's agent for 5 s. Returns the reply to a hostile resume request with the
    * identity `as`.
@@ -212,24 +220,18 @@ describe("a hostile member", () => {
     const link = [...mesh.caller.store].flat()[0]?.up.end as MovedLink;
     mesh.caller.restart(5_000);
     mesh.pass(200);
-    const hostile = new TextEnd();
-    const to = { address: "10.0.0.2", port: 15008, serverName: SERVER_NAME, peers: [SERVER_ID] };
-    hostile.attach(
-      mesh.fabric
-        .host("10.0.0.9")
-        .dial({ is: "mesh", ...to, as, alpn: "ironmesh/3+resume" }, hostile),
-    );
-    hostile.send(writeControl(CONTROL.resume, writeResume({ ...link, ...change(link) })));
+    const hostile = dialSession(mesh, as);
+    hostile.send(muxFrame(FRAME.resume, 1, writeResume({ ...link, ...change(link) })));
     mesh.pass(9_000);
-    return { mesh, pair, reply: hostile.text.charCodeAt(2) };
+    return { mesh, pair, reply: controlKindsIn(hostile.text)[0] };
   }
 
   test("cannot resume or disturb a link with a stolen id and its own identity, or the right identity and a wrong id", () => {
     for (const { mesh, pair, reply } of [
       tryResume(`${CLIENT_ID}-2`, () => ({})),
-      tryResume(CLIENT_ID, () => ({ id: "0".repeat(32) })),
+      tryResume(CLIENT_ID, () => ({ id: "0".repeat(40) })),
     ]) {
-      expect(reply).toBe(CONTROL.unknown);
+      expect(reply).toBe(FRAME.unknown);
       expectAlive(mesh, pair);
     }
   });
@@ -239,7 +241,7 @@ describe("a hostile member", () => {
     (lie) => {
       const { pair, reply, mesh } = tryResume(CLIENT_ID, () => lie);
       expect([reply, pair.app.closed, mesh.called.lost]).toEqual([
-        CONTROL.abort,
+        FRAME.reset,
         RESET,
         ["bytes_lost"],
       ]);
@@ -253,21 +255,11 @@ describe("a hostile member", () => {
   function pauseTen(mesh: MovingMesh): () => number {
     const apps: TextEnd[] = [];
     mesh.fabric.host("10.0.0.2").listen(8080, (stream) => apps.push(new TextEnd().attach(stream)));
-    const to = { address: "10.0.0.2", port: 15008, serverName: SERVER_NAME, peers: [SERVER_ID] };
-    for (let at = 0; at < 10; at++) {
-      const end = new TextEnd();
-      end.attach(
-        mesh.fabric
-          .host("10.0.0.9")
-          .dial({ is: "mesh", ...to, as: CLIENT_ID, alpn: "ironmesh/3+opaque" }, end),
-      );
+    const hostile = dialSession(mesh);
+    for (let id = 1; id <= 10; id++) {
+      hostile.send(openFrame(id, "tcp"));
       mesh.pass(50);
-      end.send(
-        concat([
-          writeControl(CONTROL.id, new Uint8Array(16).fill(at)),
-          writeControl(CONTROL.pause),
-        ]),
-      );
+      hostile.send(muxFrame(FRAME.pause, id));
     }
     mesh.pass(100);
     return () => apps.filter(({ closed }) => closed === undefined).length;
@@ -306,20 +298,12 @@ describe("a hostile member", () => {
     const mesh = new MovingMesh({ network: { windowBytes: 1_000 } });
     const app = new TextEnd();
     mesh.fabric.host("10.0.0.2").listen(8080, (stream) => app.attach(stream));
-    const to = { address: "10.0.0.2", port: 15008, serverName: SERVER_NAME, peers: [SERVER_ID] };
-    const hostile = new TextEnd();
-    const target = { is: "mesh", ...to, as: CLIENT_ID, alpn: "ironmesh/3+opaque" } as const;
-    hostile.attach(mesh.fabric.host("10.0.0.9").dial(target, hostile));
+    const hostile = dialSession(mesh);
+    hostile.send(openFrame(1, "tcp"));
     mesh.pass(50);
-    hostile.stream?.pause(); // The agent's own pause frame cannot be sent, so the link stays attached.
-    app.send("x".repeat(20_000));
-    mesh.pass(50);
-    hostile.send(
-      concat([writeControl(CONTROL.id, new Uint8Array(16)), writeControl(CONTROL.pause)]),
-    );
-    mesh.pass(50);
-    hostile.send(Uint8Array.of(0, 0, 1, 120));
-    mesh.pass(50);
+    hostile.send(concat([muxFrame(FRAME.pause, 1), muxFrame(FRAME.data, 1, bytesOf("x"))]));
+    mesh.pass(21_000);
+    expect(controlKindsIn(hostile.text)).toEqual([FRAME.accept, FRAME.pause, FRAME.reset]);
     expect([app.text, app.closed]).toEqual(["", RESET]);
   });
 });

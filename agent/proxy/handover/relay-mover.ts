@@ -2,11 +2,17 @@
 // the main thread (agent/control/upgrade/parked-relays.ts). The main thread sends them back, either
 // on its own or when the peer's agent requests to resume one.
 import type { Timer } from "../../base/clock.ts";
-import type { Stream } from "../../base/net/net.ts";
-import type { MovedRelay, MovedSide, MovedSocket } from "../../base/net/relay-state.ts";
-import type { ResumableStream } from "../../protocol/mesh/tcp/resumable-stream.ts";
-import type { ResumableStreams, ResumeRequest } from "../../protocol/mesh/tcp/resumable-streams.ts";
-import type { Transport } from "../../protocol/mesh/tcp/transport.ts";
+import { FairSet } from "../../base/fair-set.ts";
+import type { MeshPeer, Stream } from "../../base/net/net.ts";
+import {
+  claimKey,
+  type MovedRelay,
+  type MovedSide,
+  type MovedSocket,
+} from "../../base/net/relay-state.ts";
+import { FRAME, type Resume } from "../../protocol/mesh/mux/frame.ts";
+import type { MuxPool } from "../../protocol/mesh/mux/pool.ts";
+import type { MuxStream } from "../../protocol/mesh/mux/stream.ts";
 import type { MovableConnection } from "../connection/open-connections.ts";
 import type { RelayMoves } from "../connection/thread-context.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
@@ -14,7 +20,7 @@ import { RelayCheckpointer, type StoreRelays } from "./relay-checkpoint.ts";
 import { recordLostRelay, restoreRelay } from "./restore-relay.ts";
 
 export interface RelayMoverDeps {
-  readonly links: ResumableStreams;
+  readonly streams: Pick<MuxPool, "restore">;
   /** Wraps a descriptor that this thread received in a stream. */
   openSocket(socket: MovedSocket): Stream;
   park(relay: MovedRelay): void;
@@ -35,32 +41,32 @@ const POLL_MS = 50;
  */
 const SLOW_POLL_MS = 250;
 /**
- * Relays moved per poll during an upgrade. Each resumable stream costs the successor a handshake,
- * and its relay is paused meanwhile.
+ * Relays moved per poll during an upgrade. Each is paused until the successor has restored it.
  */
 const MOVES_PER_POLL = 32;
+/** Further requests are declined, and their peers retry. */
+const REQUESTS_MAX = 4_096;
 
 export class RelayMover implements RelayMoves {
-  readonly links: ResumableStreams;
   isStranded = false;
   readonly #proxy: ProxyContext;
   readonly #deps: RelayMoverDeps;
   readonly #checkpointer: RelayCheckpointer | undefined;
   readonly #moveRequested = new WeakSet<MovableConnection>();
+  /** Requests to resume that wait for the main thread, by the peer's host. */
+  readonly #requests = new FairSet<MuxStream>(REQUESTS_MAX);
   #poll: Timer | undefined;
-  #claims = 0;
 
   constructor(proxy: ProxyContext, deps: RelayMoverDeps) {
     this.#proxy = proxy;
     this.#deps = deps;
-    this.links = deps.links;
     this.#checkpointer = deps.storeRelays && new RelayCheckpointer(proxy.context, deps.storeRelays);
     proxy.context.moves = this;
   }
 
-  /** True if no relay is on its way to this thread and peers have read everything it sent. */
+  /** True if no relay is on its way to this thread. */
   get isDrained(): boolean {
-    return this.#claims === 0 && this.links.isDrained;
+    return this.#requests.size === 0;
   }
 
   opened(): void {
@@ -120,30 +126,29 @@ export class RelayMover implements RelayMoves {
 
   // ---- moving in
 
-  /** Returns false if the connection is not a request to resume a stream. */
-  accept(stream: Stream): boolean {
-    return this.links.accept(stream, (request) => {
-      this.#claims++;
-      this.#deps.claim(request.key, (relay) => {
-        this.#claims--;
-        if (relay === undefined) request.settle("unknown");
-        else this.#resume(relay, request);
-      });
+  /** Serves a peer's request to resume a stream. */
+  accept(request: MuxStream, resume: Resume): void {
+    const { peerAddress, mesh } = request;
+    if (this.#requests.admit(peerAddress, () => false) === "none") {
+      request.closeWith(FRAME.decline);
+      return;
+    }
+    this.#requests.add(peerAddress, request);
+    this.#deps.claim(claimKey(resume.id, mesh as MeshPeer), (relay) => {
+      this.#requests.delete(peerAddress, request);
+      if (relay === undefined) request.closeWith(FRAME.unknown);
+      else if (request.isAttached) this.#resume(relay, request, resume);
+      else this.park(relay); // the peer may retry
     });
   }
 
-  #resume(relay: MovedRelay, { transport: wire, offsets, settle }: ResumeRequest): void {
+  #resume(relay: MovedRelay, request: MuxStream, { sent, received }: Resume): void {
     const { end } = relay.down;
-    if (!wire.isOpen) {
-      this.park(relay); // the peer may retry
+    if (end.is === "link" && end.received === sent && end.sent === received) {
+      this.adopt(relay, request);
       return;
     }
-    if (end.is === "link" && end.received === offsets.sent && end.sent === offsets.received) {
-      settle("restored");
-      this.adopt(relay, wire);
-      return;
-    }
-    settle("refused");
+    request.reset();
     if (relay.up.end.is === "socket") this.#deps.openSocket(relay.up.end).reset();
     this.#deps.onLost("bytes_lost");
     this.recordLost(relay);
@@ -158,12 +163,12 @@ export class RelayMover implements RelayMoves {
     }
   }
 
-  /** Continues a parked relay. `wire` is the new connection from a peer whose offsets match. */
-  adopt(moved: MovedRelay, wire?: Transport): void {
-    let link: ResumableStream | undefined;
+  /** Continues a parked relay. `request` comes from a peer whose offsets match. */
+  adopt(moved: MovedRelay, request?: MuxStream): void {
+    let link: MuxStream | undefined;
     const open = ({ end, unread }: MovedSide): Stream => {
       if (end.is === "socket") return this.#deps.openSocket(end);
-      link = this.links.restore(end, unread, wire);
+      link = this.#deps.streams.restore(end, unread, request);
       return link;
     };
     const [down, up] = [open(moved.down), open(moved.up)];
@@ -174,7 +179,7 @@ export class RelayMover implements RelayMoves {
       this.#proxy.deps.bug(error);
     }
     if (failure === undefined) {
-      link?.activate();
+      link?.resumption.activate();
       this.#checkpointer?.opened(true);
       return;
     }

@@ -4,7 +4,6 @@ import { asciiLowerCase } from "../../base/bytes.ts";
 import { EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { ResponseHead } from "../../protocol/http1/head.ts";
-import type { ResumableStream } from "../../protocol/mesh/tcp/resumable-stream.ts";
 import { Relay } from "../connection/relay.ts";
 import type { HttpUpstream } from "../upstream/http-upstream.ts";
 import type { RequestFacts, StoredView } from "./request/head-view.ts";
@@ -92,48 +91,18 @@ export function openTunnel(
     context.dropClaim();
     return false;
   }
-  const downLink = acceptedLink(down, context);
-  const upLink = dialledLink(up, upstream.hasHalfClosed, context);
-  const relay = new Relay(downLink ?? down, context, {
+  const relay = new Relay(down, context, {
     ended: () => upstream.detachedClosed(),
     reauthorize,
     facts: factsOf(role.tunnelFacts?.(), request),
   });
-  relay.adopt(upLink ?? up);
-  if (downLink === undefined) relay.sendDown(sender.bytes, sender.start, sender.end);
-  else relay.notePreface(sender.end - sender.start);
-  if (upLink === undefined) relay.sendDown(bytes, headEnd, end);
-  else up.handler.onData(up, bytes, headEnd, end);
-  if (early !== undefined && downLink === undefined)
-    relay.sendUp(early, 0, early.length - EDIT_HEADROOM);
-  else if (early !== undefined) down.handler.onData(down, early, 0, early.length - EDIT_HEADROOM);
-  if (hasEnded && downLink === undefined) relay.downstreamEnded();
-  else if (hasEnded) down.handler.onEnd(down);
+  relay.adopt(up);
+  relay.sendDown(sender.bytes, sender.start, sender.end);
+  relay.sendDown(bytes, headEnd, end);
+  if (early !== undefined) relay.sendUp(early, 0, early.length - EDIT_HEADROOM);
+  if (hasEnded) relay.downstreamEnded();
   return true;
 }
 
 const factsOf = (role: unknown, request: StoredView): (() => TunnelFacts) | undefined =>
   role === undefined ? undefined : () => ({ is: "tunnel", role, request: request.facts() });
-
-/**
- * Between two agents, the bytes after a 101 use a resumable stream. On the accepting side that
- * stream sends the 101 itself.
- */
-function acceptedLink(
-  down: Stream,
-  { moves, sender }: RequestContext,
-): ResumableStream | undefined {
-  const { mesh } = down;
-  if (moves === undefined || mesh === undefined || down.announceLink?.() !== true) return undefined;
-  const preface = Uint8Array.from(sender.bytes.subarray(sender.start, sender.end));
-  return moves.links.openTunnel(down, mesh, { preface });
-}
-
-function dialledLink(
-  up: Stream,
-  hasEnded: boolean,
-  { moves }: RequestContext,
-): ResumableStream | undefined {
-  const { mesh, linkTarget: target } = up;
-  return mesh && target && moves?.links.openTunnel(up, mesh, { target, hasEnded });
-}

@@ -183,6 +183,12 @@ interface Arrived extends ConnectionHints {
  */
 const portBeside = (port: number): number => 1_024 + (port % 31_744);
 
+/** Undefined leaves the choice to the kernel, because the streams of a mesh connection share a port. */
+function sourcePortOf(arrival: Arrival, { peerPort }: Stream): number | undefined {
+  if (arrival.is !== "plain") return undefined;
+  return arrival.isOwn === true ? portBeside(peerPort) : peerPort;
+}
+
 class InboundTcp implements RelayHooks {
   readonly #proxy: ProxyContext;
   readonly #inbound: Inbound;
@@ -234,8 +240,7 @@ class InboundTcp implements RelayHooks {
     const relay = new Relay(stream, this.#proxy.context, this);
     const app = appTarget(this.#inbound, arrival, caller);
     const { appConnectTimeoutMs } = this.#proxy.config;
-    const isOwn = arrival.is === "plain" && arrival.isOwn === true;
-    const fromPort = isOwn ? portBeside(stream.peerPort) : stream.peerPort;
+    const fromPort = sourcePortOf(arrival, stream);
     const { connectTimeoutMs = appConnectTimeoutMs, keepalive } = pool?.limits ?? {};
     relay.dial({ ...app, fromPort, keepalive }, connectTimeoutMs);
   }

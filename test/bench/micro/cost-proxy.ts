@@ -21,10 +21,11 @@ import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
 import { MuxPool } from "../../../agent/protocol/mesh/mux/pool.ts";
 import { DATA_PLANE_DEFAULTS } from "../../../agent/proxy/connection/config.ts";
 import { DataPlane } from "../../../agent/proxy/data-plane.ts";
-import { ALPN_HTTP } from "../../../agent/proxy/upstream/mesh-alpn.ts";
+import { STREAM_ALPNS } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
 import { TestWindowBudget } from "../../support/base/window-budget.ts";
 import { snapshot } from "../../support/mesh/mesh-fixture.ts";
+import { muxDeps } from "../../support/network/mux-deps.ts";
 
 const RECEIVE_AT = 0;
 const SCRATCH_AT = 131_072;
@@ -114,14 +115,10 @@ export function planeOf(
     },
   };
   const streams = new MuxPool(
-    { alpn: ALPN_HTTP, sessionAlpn: "streams" },
+    { alpns: STREAM_ALPNS, sessionAlpn: "streams" },
     {
-      network,
-      timers: { after: () => ({ cancel: () => {} }) },
+      ...muxDeps(network, { nowMs: () => 1_000.5, after: () => ({ cancel: () => {} }) }),
       soon: (task) => void tasks.push(task),
-      bug: fail,
-      refuse: fail,
-      onRetiring: () => {},
       stage: { bytes: arena, start: STAGE_AT, end: STAGE_AT + 65_536 },
     },
   );

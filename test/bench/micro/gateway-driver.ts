@@ -87,7 +87,7 @@ function answerAll(end: End, out: Uint8Array): number {
   let count = 0;
   let to = 0;
   for (let at = 0; at < end.length; at += FRAME_HEADER_BYTES + frame.length) {
-    if (!readFrameHeader(end.bytes, at, frame) || frame.kind === STREAM_FRAME.reset)
+    if (!readFrameHeader(end.bytes, at, frame, "dialler") || frame.kind === STREAM_FRAME.reset)
       throw new Error("a stream was reset");
     if (frame.kind !== STREAM_FRAME.data) continue;
     writeFrameHeader(out, to, { ...frame, length: ANSWER.length });

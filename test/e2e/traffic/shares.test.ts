@@ -2,9 +2,10 @@
 // connections than the agent allows cannot lock out other clients. Their existing connections
 // survive, even idle ones.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { MESH_ALPN_OPAQUE, MESH_ALPN_STREAMS } from "../../../agent/api/session/mesh-wire.ts";
+import { MESH_ALPN_STREAMS } from "../../../agent/api/session/mesh-wire.ts";
 import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
+import { openFrame } from "../../support/network/mux-frames.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
@@ -60,17 +61,18 @@ const hold = (by: Remote, host: string, port: number): Promise<void> =>
   );
 
 /** Like `hold`, but over mTLS to the mesh port, as a hostile root on a mesh host could. */
-const holdMesh = (by: Remote, alpn: string): Promise<number> =>
+const holdMesh = (by: Remote, frames: Uint8Array): Promise<number> =>
   by.run(
-    async (kit, options, protocol, count) => {
+    async (kit, options, bytes, count) => {
       let proven = 0;
       for (let from = 0; from < count; from += 20) {
         const some = Array.from({ length: 20 }, (_, i) => {
-          const socket = kit.connectTls({ ...options, ALPNProtocols: [protocol] });
+          const socket = kit.connectTls(options);
           kit.sockets.set(`silent${from + i}`, socket);
           socket.on("error", () => {});
           return new Promise<void>((resolve) => {
             socket.once("secureConnect", () => {
+              socket.write(Uint8Array.from(bytes));
               proven++;
               resolve();
             });
@@ -85,12 +87,13 @@ const holdMesh = (by: Remote, alpn: string): Promise<number> =>
       host: ADDRESS.b,
       port: 15_008,
       servername: RAW,
+      ALPNProtocols: [MESH_ALPN_STREAMS],
       minVersion: "TLSv1.3" as const,
       rejectUnauthorized: false,
       key: mesh.clientKey().keyPem,
       cert: mesh.clientKey().certificates.join("\n"),
     },
-    alpn,
+    [...frames],
     SILENT,
   );
 
@@ -101,8 +104,7 @@ const release = (by: Remote): Promise<void> =>
   });
 
 /**
- * Opens new connections in sequence: HTTP requests, and opaque TCP connections, each of which needs
- * its own TLS connection between the hosts.
+ * Opens new connections in sequence: HTTP requests, and opaque TCP connections.
  */
 const exchanges = (by: Remote) =>
   by.run(
@@ -218,11 +220,11 @@ describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`
     ]));
 
   fullTierTest("from a joined host do not lock out other hosts", () =>
-    expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_OPAQUE), [client]),
+    expectNoLockout("b", outside, () => holdMesh(outside, openFrame(1, "tcp")), [client]),
   );
 
   fullTierTest("from a joined host that never opens a stream do not lock out other hosts", () =>
-    expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_STREAMS), [client]),
+    expectNoLockout("b", outside, () => holdMesh(outside, new Uint8Array(0)), [client]),
   );
 
   fullTierTest("that never start a TLS handshake do not lock out mesh hosts", () =>

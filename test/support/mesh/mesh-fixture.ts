@@ -3,7 +3,6 @@
 // change the snapshots for anything else.
 import {
   MESH_ALPN_DATAGRAMS,
-  MESH_ALPN_RESUME,
   MESH_ALPN_STREAMS,
   MESH_ALPNS,
 } from "../../../agent/api/session/mesh-wire.ts";
@@ -33,8 +32,6 @@ import { AppConnections } from "../../../agent/protocol/http2/pools/app-connecti
 import { HboneDialer } from "../../../agent/protocol/http2/pools/hbone-dialer.ts";
 import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
 import { MuxPool } from "../../../agent/protocol/mesh/mux/pool.ts";
-import { OpaqueStreams } from "../../../agent/protocol/mesh/tcp/opaque-streams.ts";
-import { ResumableStreams } from "../../../agent/protocol/mesh/tcp/resumable-streams.ts";
 import {
   DATA_PLANE_DEFAULTS,
   type DataPlaneConfig,
@@ -43,12 +40,7 @@ import { DataPlane } from "../../../agent/proxy/data-plane.ts";
 import type { FilterList } from "../../../agent/proxy/filters/chain.ts";
 import { RelayMover, type RelayMoverDeps } from "../../../agent/proxy/handover/relay-mover.ts";
 import { serveHbone } from "../../../agent/proxy/inbound/hbone.ts";
-import {
-  ALPN_HBONE,
-  ALPN_HTTP,
-  ALPN_HTTP2_APP,
-  ALPN_OPAQUE,
-} from "../../../agent/proxy/upstream/mesh-alpn.ts";
+import { ALPN_HBONE, ALPN_HTTP, STREAM_ALPNS } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
 import { TestWindowBudget } from "../base/window-budget.ts";
@@ -57,6 +49,7 @@ import {
   type MemoryNetwork,
   type MemoryNetworkConfig,
 } from "../network/memory-network.ts";
+import { muxDeps } from "../network/mux-deps.ts";
 
 export const VIP = "240.240.0.1";
 export const CLIENT_ID = "spiffe://mesh/ns/default/sa/client";
@@ -226,14 +219,14 @@ export interface FixtureOptions {
   /**
    * The process in which the data plane is a thread. Default: a process whose relays cannot move.
    */
-  readonly process?: Omit<RelayMoverDeps, "links"> & {
+  readonly process?: Omit<RelayMoverDeps, "streams"> & {
     /** The host's network as this process sees it. */
     readonly network: Network;
     onResumed(): void;
   };
 }
 
-const STAYING: Omit<RelayMoverDeps, "links"> = {
+const STAYING: Omit<RelayMoverDeps, "streams"> = {
   openSocket: () => fail("a relay came to a process that parks none"),
   park: () => fail("a relay was parked without a process"),
   claim: () => {},
@@ -242,26 +235,6 @@ const STAYING: Omit<RelayMoverDeps, "links"> = {
 const fail = (message: string): never => {
   throw new Error(message);
 };
-
-function linksOf(
-  fabric: MemoryFabric,
-  network: Network,
-  process: FixtureOptions["process"],
-  onCut: () => void,
-): ResumableStreams {
-  return new ResumableStreams(
-    { resumeAlpn: MESH_ALPN_RESUME },
-    {
-      network,
-      timers: fabric.clock,
-      soon: (task) => void fabric.clock.after(0, task),
-      randomBytes: (length) => Uint8Array.from({ length }, () => fabric.random.int32()),
-      onCut,
-      onResumed: () => process?.onResumed(),
-      onNotResumed: (reason) => process?.onLost(reason),
-    },
-  );
-}
 
 /** One host with its agent's data plane. */
 export class Host {
@@ -288,9 +261,7 @@ export class Host {
   readonly #metrics: SeriesTable;
   readonly #accessLog: AccessLog;
   readonly #verifications: Promise<boolean>[] = [];
-  readonly opaque: OpaqueStreams;
-  /** Undefined: each HTTP stream has its own connection. */
-  readonly streams: MuxPool | undefined;
+  readonly streams: MuxPool;
   readonly tunnels: HboneDialer;
   readonly mover: RelayMover;
 
@@ -328,25 +299,23 @@ export class Host {
       bug: (error) => bugs.push(error),
       count: (reason) => this.#metrics.counter("ironmesh_http2_refused_total", { reason }).add(),
     });
-    const count = (name: string) => (): void => this.#metrics.counter(name).add();
-    const { process } = options;
-    const sockets = process?.network ?? this.network;
-    const links = linksOf(fabric, sockets, process, count("ironmesh_mesh_tcp_truncated_total"));
-    this.opaque = new OpaqueStreams({ alpn: ALPN_OPAQUE }, { network: sockets, links });
-    if (options.sharesConnections === true) {
-      const config = { alpn: ALPN_HTTP, http2Alpn: ALPN_HTTP2_APP, sessionAlpn: MESH_ALPN_STREAMS };
-      this.streams = new MuxPool(config, {
-        network: this.opaque,
-        timers: fabric.clock,
-        soon: (task) => void fabric.clock.after(0, task),
+    const { process, sharesConnections } = options;
+    const alpns = sharesConnections ? STREAM_ALPNS : { ...STREAM_ALPNS, http: "", http2: "" };
+    this.streams = new MuxPool(
+      { alpns, sessionAlpn: MESH_ALPN_STREAMS },
+      {
+        ...muxDeps(process?.network ?? this.network, fabric.clock),
         bug: (error) => bugs.push(error),
         refuse: (stream) => this.plane.refuse(stream, "connection_limit", {}),
+        onStream: (stream) => this.plane.acceptMesh(stream),
         onRetiring: () => this.plane.closeRetiring(),
-        stage: this.network.stage,
-      });
-    }
-    const network: Network = this.streams ?? this.opaque;
-    this.tunnels = new HboneDialer(network, http2);
+        onTruncated: () => this.#metrics.counter("ironmesh_mesh_tcp_truncated_total").add(),
+        onResumeRequest: (request, resume) => this.mover.accept(request, resume),
+        onResumed: () => process?.onResumed(),
+        onNotResumed: (reason) => process?.onLost(reason),
+      },
+    );
+    this.tunnels = new HboneDialer(this.streams, http2);
     this.plane = new DataPlane(
       { ...DATA_PLANE_DEFAULTS, poisonsBuffers: true, ...options.config },
       {
@@ -377,7 +346,7 @@ export class Host {
       },
       options.filters,
     );
-    this.mover = new RelayMover(this.plane, { ...(process ?? STAYING), links });
+    this.mover = new RelayMover(this.plane, { ...(process ?? STAYING), streams: this.streams });
   }
 
   /** Signatures are verified on another thread, in real time. Resolves when the data plane has all pending verdicts. */
@@ -394,11 +363,9 @@ export class Host {
   }
 
   acceptMesh(stream: Stream): void {
-    const take = (one: Stream): void => this.plane.acceptMesh(one);
     if (stream.mesh?.alpn === ALPN_HBONE)
       this.plane.acceptTunnels(stream, (peer) => serveHbone(this.plane, stream, peer));
-    else if (this.streams?.accept(stream, take) === true || this.mover.accept(stream)) return;
-    else if (!this.opaque.accept(stream, take)) take(stream);
+    else if (!this.streams.accept(stream)) this.plane.acceptMesh(stream);
   }
 
   /**

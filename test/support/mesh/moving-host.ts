@@ -102,7 +102,8 @@ class AgentProcess {
   }
   get isDrained(): boolean {
     return this.threads.every(
-      ({ plane, mover }) => plane.openConnections === 0 && mover?.isDrained,
+      ({ plane, mover, streams }) =>
+        plane.openConnections === 0 && mover.isDrained && streams.pollDrained(),
     );
   }
 
@@ -249,7 +250,7 @@ export class MovingHost {
     old.post(() => {
       for (const { plane, streams, mover } of old.threads) {
         plane.handOver(900_000);
-        streams?.drain();
+        streams.drain();
         mover?.moveOut();
       }
     });
@@ -260,7 +261,10 @@ export class MovingHost {
     this.#current = undefined;
     old.parked.hold();
     old.post(() => {
-      for (const { mover } of old.threads) mover?.moveOut(5_000);
+      for (const { streams, mover } of old.threads) {
+        streams.drain();
+        mover.moveOut(5_000);
+      }
     });
     // As with `drained`, this runs after the last message that parks a relay.
     const poll = (): void => {

@@ -20,6 +20,8 @@ export class MemoryStream implements Stream {
   mesh: MeshPeer | undefined;
   peerExpiry: Stream["peerExpiry"];
   isOpen = true;
+  /** Set by tolerateLoss(). A test calls it. */
+  onSilence: ((sinceMs: number) => void) | undefined;
   readonly #fabric: MemoryFabric;
   readonly #network: MemoryNetwork;
   #peer: MemoryStream | undefined;
@@ -92,6 +94,10 @@ export class MemoryStream implements Stream {
 
   get hasUnread(): boolean {
     return this.#inboxBytes > 0 || (this.#peerEnded && !this.#deliveredEnd);
+  }
+
+  tolerateLoss(onSilence: (sinceMs: number) => void): void {
+    this.onSilence = onSilence;
   }
 
   pause(): void {

@@ -4,15 +4,22 @@ import { SeededRandom } from "../../../agent/base/clock.ts";
 import type {
   CloseReason,
   MeshTarget,
+  Network,
   Stream,
   StreamHandler,
 } from "../../../agent/base/net/net.ts";
 import { MuxPool } from "../../../agent/protocol/mesh/mux/pool.ts";
-import { STAGE_BYTES } from "../../../agent/protocol/mesh/mux/session.ts";
+import { TextEnd } from "../base/text-stream.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
-import { MemoryFabric, type MemoryNetwork } from "./memory-network.ts";
+import { TestWindowBudget } from "../base/window-budget.ts";
+import { MemoryFabric } from "./memory-network.ts";
+import type { MemoryStream } from "./memory-stream.ts";
+import { muxDeps } from "./mux-deps.ts";
 
-export const CONFIG = { alpn: "inner", sessionAlpn: "carrier" };
+export const CONFIG = {
+  alpns: { http: "inner", http2: "inner2", tcp: "tcp", connectCheck: "check" },
+  sessionAlpn: "carrier",
+};
 export const TARGET: MeshTarget = {
   is: "mesh",
   address: "10.0.0.2",
@@ -35,27 +42,35 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
   const random = new SeededRandom(seed);
   const fabric = new MemoryFabric({ splits }, { clock, random });
   const events: string[] = [];
-  const streamsOf = (network: MemoryNetwork): MuxPool =>
+  const budget = new TestWindowBudget();
+  const streamsOf = (network: Network): MuxPool =>
     new MuxPool(
       { ...CONFIG, acceptedMax },
       {
-        network,
+        ...muxDeps(network, clock),
         refuse: (stream) => {
           events.push(`refused ${stream.peerAddress}`);
           stream.reset();
         },
-        timers: clock,
-        soon: (task) => void clock.after(0, task),
+        budget,
+        boundSource: ({ source }) => source,
+        onStream: (stream) => onStream(stream),
         onRetiring: () => events.push("retiring"),
-        bug: (error) => {
-          throw error;
-        },
-        stage: { bytes: new Uint8Array(STAGE_BYTES), start: 0, end: STAGE_BYTES },
+        onTruncated: () => events.push("truncated"),
       },
     );
   const server = fabric.host("10.0.0.2");
   const network = fabric.host("10.0.0.1");
-  const client = streamsOf(network);
+  /** The dialling ends of the sessions. */
+  const dialled: MemoryStream[] = [];
+  const client = streamsOf({
+    scratch: network.scratch,
+    dial: (target, handler) => {
+      const connection = network.dial(target, handler);
+      dialled.push(connection);
+      return connection;
+    },
+  });
   const accepting = streamsOf(server);
   const sessions: Stream[] = [];
   const others: Stream[] = [];
@@ -64,13 +79,14 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
     server.listenMesh(15008, {
       accept: (stream) => {
         sessions.push(stream);
-        if (!accepting.accept(stream, (one) => onStream(one))) others.push(stream);
+        if (!accepting.accept(stream)) others.push(stream);
       },
       identityOf: () => "spiffe://mesh/b",
     });
   listen();
   return {
     fabric,
+    budget,
     listen,
     clock,
     random,
@@ -78,6 +94,7 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
     client,
     accepting,
     sessions,
+    dialled,
     others,
     events,
     server,
@@ -160,4 +177,13 @@ export function talk(w: ReturnType<typeof streamWorld>, tag: number, bytes: numb
     },
   });
   return { outcome, stream };
+}
+
+/** Opens a TCP stream, and returns both its ends. */
+export function connectTcp(w: ReturnType<typeof streamWorld>, source?: string) {
+  const [client, server] = [new TextEnd(), new TextEnd()];
+  w.serve((stream) => server.attach(stream));
+  const stream = w.client.dial({ ...TARGET, alpn: CONFIG.alpns.tcp, source }, client);
+  w.clock.until(() => stream.isOpen);
+  return { client, server };
 }

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { connect, type Socket } from "node:net";
 import { testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
-import { MESH_ALPN_OPAQUE, MESH_ALPNS } from "../../../api/session/mesh-wire.ts";
+import { MESH_ALPN_STREAMS, MESH_ALPNS } from "../../../api/session/mesh-wire.ts";
 import { IGNORE, type MeshTarget, type Stream, type StreamHandler } from "../../../base/net/net.ts";
 import { Loop } from "../../loop/loop.ts";
 import { listenTcp, localEnd } from "../../loop/socket.ts";
@@ -59,7 +59,7 @@ async function withListener(
     port,
     serverName: NAME,
     as: ACCOUNT,
-    alpn: MESH_ALPN_OPAQUE,
+    alpn: MESH_ALPN_STREAMS,
     peers: [ACCOUNT],
   };
   try {

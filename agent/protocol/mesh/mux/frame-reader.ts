@@ -1,27 +1,36 @@
 // Splits a mux session's bytes into frames, however they arrive. Data payloads are delivered as
 // they come and are never buffered.
-import { FRAME, FRAME_HEADER_BYTES, type Frame, readFrameHeader, readWord } from "./frame.ts";
+import {
+  FRAME,
+  FRAME_HEADER_BYTES,
+  type Frame,
+  RESUME_BYTES,
+  type Role,
+  readFrameHeader,
+} from "./frame.ts";
 
 export interface FrameEvents {
   /** Called at the start of a data frame, before its payload. */
   onDataFrame(stream: number, length: number): void;
-  /** Delivers bytes[start..end) of the current frame. `isLast`: no received bytes follow them. */
-  onPayload(bytes: Uint8Array, start: number, end: number, isLast: boolean): void;
-  /** Called for frames other than data. `credit` is 0 unless it is a credit frame. */
-  onFrame(frame: Readonly<Frame>, credit: number): void;
+  /** Delivers bytes[start..end) of the current frame. */
+  onPayload(bytes: Uint8Array, start: number, end: number): void;
+  /** Called for frames other than data. The whole payload starts at bytes[at]. */
+  onFrame(frame: Readonly<Frame>, bytes: Uint8Array, at: number): void;
 }
 
 export class FrameReader {
   readonly #events: FrameEvents;
+  readonly #sender: Role;
   readonly #frame: Frame = { length: 0, kind: FRAME.data, stream: 0 };
-  /** Buffer for a header or a credit value that arrives in pieces. */
-  readonly #partial = new Uint8Array(FRAME_HEADER_BYTES);
+  /** Buffer for a header or a control frame's payload that arrives in pieces. */
+  readonly #partial = new Uint8Array(RESUME_BYTES);
   #partialBytes = 0;
   /** Remaining payload bytes of the current frame. */
   #payloadLeft = 0;
   #isStopped = false;
 
-  constructor(events: FrameEvents) {
+  constructor(sender: Role, events: FrameEvents) {
+    this.#sender = sender;
     this.#events = events;
   }
 
@@ -49,13 +58,13 @@ export class FrameReader {
   #pass(bytes: Uint8Array, at: number, end: number): number {
     const until = Math.min(end, at + this.#payloadLeft);
     this.#payloadLeft -= until - at;
-    this.#events.onPayload(bytes, at, until, until === end);
+    this.#events.onPayload(bytes, at, until);
     return until;
   }
 
   /**
-   * Reads a header or a credit value, in place or piece by piece. Returns a negative number on a
-   * protocol error.
+   * Reads a header or a control frame's payload, in place or piece by piece. Returns a negative
+   * number on a protocol error.
    */
   #take(bytes: Uint8Array, at: number, end: number): number {
     const wanted = this.#payloadLeft > 0 ? this.#payloadLeft : FRAME_HEADER_BYTES;
@@ -80,13 +89,13 @@ export class FrameReader {
     const frame = this.#frame;
     if (this.#payloadLeft > 0) {
       this.#payloadLeft = 0;
-      this.#events.onFrame(frame, readWord(bytes, at));
+      this.#events.onFrame(frame, bytes, at);
       return true;
     }
-    if (!readFrameHeader(bytes, at, frame)) return false;
+    if (!readFrameHeader(bytes, at, frame, this.#sender)) return false;
     this.#payloadLeft = frame.length;
     if (frame.kind === FRAME.data) this.#events.onDataFrame(frame.stream, frame.length);
-    else if (frame.length === 0) this.#events.onFrame(frame, 0);
+    else if (frame.length === 0) this.#events.onFrame(frame, bytes, at);
     return true;
   }
 }

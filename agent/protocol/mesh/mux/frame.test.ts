@@ -2,12 +2,12 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import {
-  CREDIT_BYTES,
   FRAME,
   type Frame,
   PAYLOAD_BYTES_MAX,
   readFrameHeader,
   readWord,
+  WORD_BYTES,
   writeFrameHeader,
   writeWord,
 } from "./frame.ts";
@@ -16,16 +16,16 @@ import { FrameReader } from "./frame-reader.ts";
 const stream = fc.integer({ min: 1, max: 0xffff_ffff });
 const bare = fc.record({
   length: fc.constant(0),
-  kind: fc.constantFrom(FRAME.open, FRAME.end, FRAME.reset),
+  kind: fc.constantFrom(FRAME.pause, FRAME.end, FRAME.reset),
   stream,
 });
 const about = fc.record({
   length: fc.constant(0),
-  kind: fc.constantFrom(FRAME.retire, FRAME.retired),
+  kind: fc.constantFrom(FRAME.sessionPing, FRAME.retired),
   stream: fc.constant(0),
 });
 const credit = fc.record({
-  length: fc.constant(CREDIT_BYTES),
+  length: fc.constant(WORD_BYTES),
   kind: fc.constant(FRAME.credit),
   stream,
 });
@@ -43,29 +43,30 @@ test("frame headers and 32-bit words round-trip", () => {
       writeFrameHeader(bytes, 3, frame);
       writeWord(bytes, 12, word);
       const got: Frame = { length: -1, kind: FRAME.data, stream: -1 };
-      expect(readFrameHeader(bytes, 3, got)).toBe(true);
+      expect(readFrameHeader(bytes, 3, got, "dialler")).toBe(true);
       expect([got, readWord(bytes, 12)]).toEqual([frame, word]);
     }),
   );
 });
 
-test("unknown kinds, and lengths or stream ids that are invalid for a kind, are rejected", () => {
+test("unknown kinds, and lengths, stream ids or senders that are invalid for a kind, are rejected", () => {
   const bad: Frame[] = [
     { length: 0, kind: FRAME.data, stream: 1 },
     { length: PAYLOAD_BYTES_MAX + 1, kind: FRAME.data, stream: 1 },
     { length: 1, kind: FRAME.data, stream: 0 },
     { length: 1, kind: FRAME.end, stream: 1 },
-    { length: 0, kind: FRAME.open, stream: 0 },
+    { length: 4, kind: FRAME.open, stream: 0 },
     { length: 0, kind: FRAME.credit, stream: 1 },
-    { length: 0, kind: FRAME.retire, stream: 1 },
+    { length: 0, kind: FRAME.retired, stream: 1 },
+    { length: 0, kind: FRAME.unprocessed, stream: 1 },
     { length: 0, kind: 0 as Frame["kind"], stream: 1 },
-    { length: 0, kind: 8 as Frame["kind"], stream: 0 },
+    { length: 0, kind: 99 as Frame["kind"], stream: 0 },
   ];
   for (const frame of bad) {
     const bytes = new Uint8Array(8);
     writeFrameHeader(bytes, 0, frame);
     const got: Frame = { length: 0, kind: FRAME.data, stream: 0 };
-    expect([frame, readFrameHeader(bytes, 0, got)]).toEqual([frame, false]);
+    expect([frame, readFrameHeader(bytes, 0, got, "dialler")]).toEqual([frame, false]);
   }
 });
 
@@ -82,12 +83,13 @@ test("frames are read the same at any split of the bytes", () => {
         });
         const events: string[] = [];
         let payload = 0;
-        const reader = new FrameReader({
+        const reader = new FrameReader("dialler", {
           onDataFrame: (id, length) => events.push(`data ${id} ${length}`),
           onPayload: (_bytes, start, end) => {
             payload += end - start;
           },
-          onFrame: ({ kind, stream: id }, given) => events.push(`${kind} ${id} ${given}`),
+          onFrame: ({ kind, stream: id, length }, from, at) =>
+            events.push(`${kind} ${id} ${length && readWord(from, at)}`),
         });
         const bytes = Uint8Array.from(parts);
         for (let at = 0, i = 0; at < bytes.length; i++) {

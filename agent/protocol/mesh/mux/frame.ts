@@ -1,41 +1,107 @@
 // The frames of the mesh multiplexing protocol, which carries many byte streams over one TLS
-// connection between two agents (ADR 13). Each has an eight-byte header, followed by the payload:
+// connection between two agents (docs/design/mesh-protocol.md). Each frame has an eight-byte header,
+// followed by its payload:
 //
 //   length (24 bits) | kind (8) | stream (32), big-endian
-//
-//   open      opens a stream; only the dialling end does, with increasing ids
-//   openHttp2  like `open`, for a stream whose requests must reach the app as HTTP/2
-//   data      1 to PAYLOAD_BYTES_MAX bytes of a stream
-//   end       half-close; the other direction stays open
-//   reset     aborts both directions
-//   credit    4 bytes: flow control credit for the stream
-//   retire    open no more streams on this connection (stream 0); acknowledged by `retired`, after which none is opened
-//   link      version 2, from the accepting end: after the next 101 the stream is resumable (../tcp/resumable-stream.ts)
-//   unprocessed  from the accepting end: the current request has not reached the app; an error response or `reset` follows
-//   appReset  from the accepting end: the app closed without a response to the current request; an error response follows
-//   ping      from the dialling end, one at a time; `pong` follows once the stream's owner has read the data before it
 
 export const FRAME = {
+  /** Opens a stream, with increasing ids. Payload: its index in STREAM_TYPES, as a word. */
   open: 1,
+  /** 1 to PAYLOAD_BYTES_MAX bytes of a stream. */
   data: 2,
+  /** Half-closes a stream. */
   end: 3,
+  /** Aborts both directions. */
   reset: 4,
-  credit: 5,
-  retire: 6,
-  retired: 7,
-  link: 8,
+  /** The reply to `resume`, and to `open` for TCP. The dialling end confirms a resumption with it. */
+  accept: 5,
+
+  /** Payload: further bytes that the receiver of this frame may send, as a word. */
+  credit: 6,
+  /** Asks for the unused credit beyond WINDOW_BYTES. */
+  reclaim: 7,
+  /** The reply to `reclaim`. Payload: the bytes given up, as a word. */
+  release: 8,
+
+  /** The current request has not reached the app. An error response or `reset` follows. */
   unprocessed: 9,
-  ping: 10,
-  pong: 11,
-  appReset: 12,
-  openHttp2: 13,
+  /** The app closed without a response to the current request. An error response follows. */
+  appReset: 10,
+  /** One at a time. `pong` follows once the stream's owner has read the data before it. */
+  ping: 11,
+  pong: 12,
+
+  /** The sender's socket outlives its process, so wait for a resumption if the session is reset. */
+  checkpointed: 13,
+  /** The stream leaves this session. The reply is `pause` or `decline`. */
+  pause: 14,
+  /** The reply to `pause` or `resume`: try again later. */
+  decline: 15,
+  /** Like `open`, for a stream that has left another session. Payload: see writeResume(). */
+  resume: 16,
+  /** The reply to `resume` if no such stream waits. */
+  unknown: 17,
+
+  /** Payload: SECRET_BYTES random bytes, with which the session's streams can be resumed. */
+  secret: 18,
+  /** Open no more streams in this session. No `open` follows the reply, which is `retired`. */
+  retire: 19,
+  retired: 20,
+  /** One at a time. The peer replies at once. */
+  sessionPing: 21,
+  sessionPong: 22,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
+
+/** `http2` carries HTTP/1.1 like `http`, but its requests must reach the app as HTTP/2. */
+export const STREAM_TYPES = ["http", "http2", "tcp", "connectCheck"] as const;
+export type StreamType = (typeof STREAM_TYPES)[number];
+
 export const FRAME_HEADER_BYTES = 8;
-export const PAYLOAD_BYTES_MAX = 16_384;
-export const CREDIT_BYTES = 4;
-/** The flow control window of a stream, and so the most that an unread stream buffers. */
+export const PAYLOAD_BYTES_MAX = 65_536;
+export const WORD_BYTES = 4;
+export const SECRET_BYTES = 16;
+const TOKEN_BYTES = SECRET_BYTES + WORD_BYTES;
+export const RESUME_BYTES = TOKEN_BYTES + 16;
+/** The initial flow control window of each direction. A resumed stream starts without credit. */
 export const WINDOW_BYTES = 262_144;
+/** Enough for 1 Gbit/s over a round trip of 100 ms. */
+export const WINDOW_BYTES_MAX = 16 << 20;
+
+export type Role = "dialler" | "acceptor";
+
+interface FrameRule {
+  /** The length of the payload. Default 0. */
+  readonly bytes?: number;
+  /** Default: both ends may send it. */
+  readonly from?: Role;
+  /** The frame is about the whole session, and has the stream id 0. */
+  readonly isOfSession?: true;
+}
+
+const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> = {
+  [FRAME.open]: { bytes: WORD_BYTES, from: "dialler" },
+  [FRAME.end]: {},
+  [FRAME.reset]: {},
+  [FRAME.accept]: {},
+  [FRAME.credit]: { bytes: WORD_BYTES },
+  [FRAME.reclaim]: {},
+  [FRAME.release]: { bytes: WORD_BYTES },
+  [FRAME.unprocessed]: { from: "acceptor" },
+  [FRAME.appReset]: { from: "acceptor" },
+  [FRAME.ping]: { from: "dialler" },
+  [FRAME.pong]: { from: "acceptor" },
+  [FRAME.checkpointed]: {},
+  [FRAME.pause]: {},
+  [FRAME.decline]: { from: "acceptor" },
+  [FRAME.resume]: { bytes: RESUME_BYTES, from: "dialler" },
+  [FRAME.unknown]: { from: "acceptor" },
+  [FRAME.secret]: { bytes: SECRET_BYTES, from: "dialler", isOfSession: true },
+  [FRAME.retire]: { from: "acceptor", isOfSession: true },
+  [FRAME.retired]: { from: "dialler", isOfSession: true },
+  [FRAME.sessionPing]: { isOfSession: true },
+  [FRAME.sessionPong]: { isOfSession: true },
+};
 
 export interface Frame {
   length: number;
@@ -48,43 +114,64 @@ export function writeFrameHeader(
   at: number,
   { length, kind, stream }: Readonly<Frame>,
 ): void {
-  bytes[at] = length >>> 16;
-  bytes[at + 1] = length >>> 8;
-  bytes[at + 2] = length;
-  bytes[at + 3] = kind;
+  writeWord(bytes, at, (length << 8) | kind);
   writeWord(bytes, at + 4, stream);
 }
 
 /**
- * Parses eight bytes into `frame`. Returns false if the header is invalid, after which the
- * connection must be closed.
+ * Parses eight bytes from `sender` into `frame`. Returns false if the header is invalid, after
+ * which the connection must be closed.
  */
-export function readFrameHeader(bytes: Uint8Array, at: number, frame: Frame): boolean {
+export function readFrameHeader(
+  bytes: Uint8Array,
+  at: number,
+  frame: Frame,
+  sender: Role,
+): boolean {
   const first = readWord(bytes, at);
   frame.length = first >>> 8;
   frame.kind = (first & 255) as FrameKind;
   frame.stream = readWord(bytes, at + 4);
-  switch (frame.kind) {
-    case FRAME.data:
-      return frame.length > 0 && frame.length <= PAYLOAD_BYTES_MAX && frame.stream > 0;
-    case FRAME.open:
-    case FRAME.openHttp2:
-    case FRAME.end:
-    case FRAME.reset:
-    case FRAME.link:
-    case FRAME.unprocessed:
-    case FRAME.appReset:
-    case FRAME.ping:
-    case FRAME.pong:
-      return frame.length === 0 && frame.stream > 0;
-    case FRAME.credit:
-      return frame.length === CREDIT_BYTES && frame.stream > 0;
-    case FRAME.retire:
-    case FRAME.retired:
-      return frame.length === 0 && frame.stream === 0;
-    default:
-      return false;
-  }
+  if (frame.kind === FRAME.data)
+    return frame.length > 0 && frame.length <= PAYLOAD_BYTES_MAX && frame.stream > 0;
+  const rule: FrameRule | undefined = RULES[frame.kind];
+  return (
+    rule !== undefined &&
+    frame.length === (rule.bytes ?? 0) &&
+    sender === (rule.from ?? sender) &&
+    (frame.stream === 0) === (rule.isOfSession === true)
+  );
+}
+
+/** A request to resume a stream. The offsets count payload bytes, as the dialling end sees them. */
+export interface Resume {
+  /** See resumeIdOf(). */
+  readonly id: string;
+  readonly sent: number;
+  readonly received: number;
+}
+
+/** Identifies a stream in all its sessions: the secret of the first one, and its id there, in hex. */
+export const resumeIdOf = (secret: Uint8Array, stream: number): string =>
+  Buffer.from(secret).toString("hex") + stream.toString(16).padStart(2 * WORD_BYTES, "0");
+
+/** Encodes the id (20 bytes), the bytes sent (64 bits) and the bytes received (64 bits). */
+export function writeResume({ id, sent, received }: Resume): Uint8Array {
+  const payload = Buffer.alloc(RESUME_BYTES);
+  payload.write(id, "hex");
+  payload.writeBigUInt64BE(BigInt(sent), TOKEN_BYTES);
+  payload.writeBigUInt64BE(BigInt(received), TOKEN_BYTES + 8);
+  return payload;
+}
+
+/** The offsets are only compared with the stream's own, so any value is safe. */
+export function readResume(bytes: Uint8Array, at: number): Resume {
+  const payload = Buffer.from(bytes.subarray(at, at + RESUME_BYTES));
+  return {
+    id: payload.toString("hex", 0, TOKEN_BYTES),
+    sent: Number(payload.readBigUInt64BE(TOKEN_BYTES)),
+    received: Number(payload.readBigUInt64BE(TOKEN_BYTES + 8)),
+  };
 }
 
 export function writeWord(bytes: Uint8Array, at: number, word: number): void {

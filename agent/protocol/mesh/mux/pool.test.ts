@@ -2,6 +2,7 @@
 // abuse.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { openFrame } from "../../../../test/support/network/mux-frames.ts";
 import {
   CONFIG,
   echo,
@@ -227,9 +228,9 @@ test("garbage at any split resets the connection and never throws", () => {
         },
       );
       w.clock.pass(50);
-      const opening = Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 1);
+      const opening = openFrame(1, "http");
       // Longer than any payload, so that it is read as a header regardless of the bytes before it.
-      const noFrame = new Uint8Array(40_000).fill(255);
+      const noFrame = new Uint8Array(70_000).fill(255);
       for (const bytes of [opening, ...pieces, noFrame]) {
         for (let at = 0; at < bytes.length && closeReason === undefined; w.clock.pass(5))
           at += raw.write(bytes, at, bytes.length);
@@ -260,7 +261,7 @@ test("a peer that provokes resets without reading them is disconnected before th
     for (let at = 0; at < bytes.length && closeReason === undefined; w.clock.pass(5))
       at += raw.write(bytes, at, bytes.length);
   };
-  sendAll(Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 1));
+  sendAll(openFrame(1, "http"));
   const one = [0, 0, 1, 2, 0, 0, 0, 1, 7]; // One data byte for a closed stream.
   const many = Uint8Array.from({ length: 9_000 }, (_, i) => one[i % 9] ?? 0);
   for (let round = 0; round < 100 && closeReason === undefined; round++) sendAll(many);
@@ -305,10 +306,11 @@ test("single-byte frames to an unread stream are copied only a few times", () =>
     };
   });
   const frameBytes = FRAME_HEADER_BYTES + 1;
-  const frames = new Uint8Array(FRAME_HEADER_BYTES + frameBytes * WINDOW_BYTES);
-  writeFrameHeader(frames, 0, { length: 0, kind: FRAME.open, stream: 1 });
+  const opening = openFrame(1, "http");
+  const frames = new Uint8Array(opening.length + frameBytes * WINDOW_BYTES);
+  frames.set(opening);
   for (let i = 0; i < WINDOW_BYTES; i++) {
-    const at = FRAME_HEADER_BYTES + i * frameBytes;
+    const at = opening.length + i * frameBytes;
     writeFrameHeader(frames, at, { length: 1, kind: FRAME.data, stream: 1 });
     frames[at + FRAME_HEADER_BYTES] = i % 251;
   }

@@ -1,121 +1,152 @@
 // One stream of a mux session, with credit-based flow control. The data plane uses it like any
 // other Stream.
-import { concat } from "../../../base/bytes.ts";
-import type {
-  CloseReason,
-  MeshPeer,
-  MeshTarget,
-  Stream,
-  StreamHandler,
+//
+//   queued --`open` sent--> awaiting `accept` (TCP only) --> open --> closed
+//
+// A TCP stream sends nothing before `accept`, so it can still fail over if the peer is gone.
+// An open stream leaves its session when both directions have ended, or to continue in another
+// session (resumption.ts).
+import {
+  type MeshPeer,
+  type MeshTarget,
+  type Stream,
+  type StreamHandler,
+  UNPROCESSED,
 } from "../../../base/net/net.ts";
-import type { BlockPool, PooledChunk } from "./block-pool.ts";
-import { FRAME, type FrameKind, PAYLOAD_BYTES_MAX, WINDOW_BYTES } from "./frame.ts";
+import type { MovedLink } from "../../../base/net/relay-state.ts";
+import {
+  FRAME,
+  type FrameKind,
+  type Resume,
+  resumeIdOf,
+  STREAM_TYPES,
+  type StreamType,
+  WINDOW_BYTES,
+  WINDOW_BYTES_MAX,
+  writeResume,
+} from "./frame.ts";
+import type { FrameWriter } from "./frame-writer.ts";
+import { Receiver, type ReceiverDeps } from "./receiver.ts";
+import { Resumption, type ResumptionDeps } from "./resumption.ts";
+import type { SessionPing } from "./session-ping.ts";
 
-/**
- * Buffered pieces are joined at this count, because one-byte pieces would use a hundred times their
- * size.
- */
-const PIECES_MAX = 64;
+export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
+  /** Called if a TCP stream fails because its session has ended. */
+  onTruncated(): void;
+}
 
 /** The part of a MuxSession (session.ts) that its streams use. */
-interface ParentSession {
+interface ParentSession
+  extends Pick<Stream, "peerExpiry" | "localEnd" | "peerAddress" | "peerPort"> {
   readonly retirement: "none" | "asked" | "retired";
-  readonly peerExpiry: Stream["peerExpiry"];
-  readonly localEnd: string | undefined;
-  readonly peerAddress: string;
-  readonly peerPort: number;
-  readonly peer: MeshPeer | undefined;
-  readonly blockPool: BlockPool;
-  soon(task: () => void): void;
-  send(id: number, bytes: Uint8Array, start: number, end: number): number;
-  sendFrame(kind: FrameKind, id: number): void;
-  sendCredit(id: number, bytes: number): void;
-  wait(stream: MuxStream): void;
-  deliverStaged(stream: MuxStream, bytes: Uint8Array, start: number, end: number): void;
-  forget(id: number): void;
+  readonly writer: FrameWriter;
+  readonly ping: SessionPing;
+  readonly secret: Uint8Array | undefined;
+  /** Undefined at the accepting end. */
+  readonly target: MeshTarget | undefined;
+  peerFor(type: StreamType): MeshPeer | undefined;
+  replace(stream: MuxStream): void;
+  forget(stream: MuxStream): void;
 }
 
 export class MuxStream implements Stream {
   handler: StreamHandler;
-  readonly id: number;
-  readonly #session: ParentSession;
-  #state: "opening" | "open" | "closed";
-  #isPaused = false;
-  #hasEnded = false;
-  #peerEnd: "none" | "announced" | "delivered" = "none";
-  /** Received data not yet delivered, at most WINDOW_BYTES. */
-  #buffered: PooledChunk[] | undefined;
-  /** Bytes that we may send, and bytes that the peer may send. */
-  #sendCredit = WINDOW_BYTES;
-  #receiveCredit = WINDOW_BYTES;
-  /** Delivered bytes whose credit has not been returned yet. */
-  #deliveredBytes = 0;
-  /** The close reason, reported once the buffered data has been delivered. */
-  #pendingClose: CloseReason | undefined;
+  readonly type: StreamType;
+  readonly deps: MuxStreamDeps;
+  readonly receiver = new Receiver(this);
+  /** The id in the current session. 0 while the stream is in none. */
+  id = 0;
+  /** Payload bytes since the stream began. */
+  sent = 0;
+  ownEnd: MovedLink["ownEnd"] = "none";
+  /** The time of the last write, on the monotonic clock. */
+  writtenMs = Number.NEGATIVE_INFINITY;
+  /** True while no data and no `end` may be sent. */
+  isSuspended = false;
+  /** Set on a stream that only carries this request. */
+  resumeRequest: Resume | undefined;
+  /** True if the stream may try another session, because its first one may have been stale. */
+  mayRedial = false;
   isSessionGone = false;
-  linkTarget: MeshTarget | undefined;
   isUnprocessed = false;
   isAppReset = false;
-  /** Set if the stream is opened by `openHttp2`: the ALPN that it reports instead of the session's. */
-  http2Alpn: string | undefined;
   awaitsPong = false;
+  mesh: MeshPeer | undefined;
+  peerAddress = "";
+  peerPort = 0;
+  /** The current or last session. */
+  #session: ParentSession | undefined;
+  #state: "queued" | "awaiting" | "open" | "closed";
+  #sendCredit = WINDOW_BYTES;
   #owesPong = false;
-  /** True while it is in the session's queue of blocked writers. */
-  isWaiting = false;
+  /** The error code to report once the buffered data has been delivered. */
+  #pendingError: string | undefined;
+  #resumption: Resumption<MuxStream> | undefined;
 
-  constructor(session: ParentSession, id: number, handler: StreamHandler, isOpen: boolean) {
-    this.#session = session;
-    this.id = id;
+  constructor(type: StreamType, deps: MuxStreamDeps, handler: StreamHandler, isOpen: boolean) {
+    this.type = type;
+    this.deps = deps;
     this.handler = handler;
-    this.#state = isOpen ? "open" : "opening";
+    this.#state = isOpen ? "open" : "queued";
   }
 
   get isOpen(): boolean {
     return this.#state === "open";
   }
+  get isAttached(): boolean {
+    return this.id !== 0;
+  }
+  get hasFailed(): boolean {
+    return this.#pendingError !== undefined;
+  }
+  /** True once both directions have ended. */
+  get isComplete(): boolean {
+    return this.ownEnd === "sent" && this.receiver.end !== "none";
+  }
+  /** True for a TCP stream, and for an HTTP stream that has become a tunnel. */
+  get isOpaque(): boolean {
+    return this.type === "tcp" || this.#resumption !== undefined;
+  }
   get isRetiring(): boolean {
-    return this.#session.retirement !== "none" || this.isAppReset; // the mark must not apply to a later response
+    return this.#session?.retirement !== "none" || this.isAppReset; // the mark must not apply to a later response
   }
   get peerExpiry(): Stream["peerExpiry"] {
-    return this.#session.peerExpiry;
+    return this.#session?.peerExpiry;
   }
   get localEnd(): string | undefined {
-    return this.#session.localEnd;
+    return this.#session?.localEnd;
   }
-  get peerAddress(): string {
-    return this.#session.peerAddress;
+  get resumption(): Resumption<MuxStream> {
+    this.#resumption ??= new Resumption<MuxStream>(this, this.#session?.target);
+    return this.#resumption;
   }
-  get peerPort(): number {
-    return this.#session.peerPort;
-  }
-  get mesh(): MeshPeer | undefined {
-    const { peer } = this.#session;
-    return this.http2Alpn === undefined ? peer : peer && { ...peer, alpn: this.http2Alpn };
+  /** See resumeIdOf(). Undefined in no session, and if the peer has sent no secret. */
+  get resumeId(): string | undefined {
+    const secret = this.isAttached ? this.#session?.secret : undefined;
+    return secret && resumeIdOf(secret, this.id);
   }
 
   // ---- Stream interface, for the owner
 
   write(bytes: Uint8Array, start: number, end: number): number {
-    if (this.#state !== "open" || this.#hasEnded) return 0;
+    if (this.#state !== "open" || this.ownEnd !== "none" || this.isSuspended || this.id === 0)
+      return 0;
+    const { writer } = this.#session as ParentSession;
     const allowed = Math.min(end - start, this.#sendCredit);
-    const written = this.#session.send(this.id, bytes, start, start + allowed);
+    const written = writer.writeData(this.id, bytes, start, start + allowed);
     this.#sendCredit -= written;
-    if (written < allowed) this.#session.wait(this);
+    this.sent += written;
+    this.writtenMs = this.deps.clock.nowMs();
+    if (written < allowed) writer.waiting.add(this);
     return written;
   }
 
-  announceLink(): boolean {
-    if (this.#state !== "open") return false;
-    this.#session.sendFrame(FRAME.link, this.id);
-    return true;
-  }
-
   markUnprocessed(): void {
-    if (this.#state === "open") this.#session.sendFrame(FRAME.unprocessed, this.id);
+    this.sendFrame(FRAME.unprocessed);
   }
 
   markAppReset(): void {
-    if (this.#state === "open") this.#session.sendFrame(FRAME.appReset, this.id);
+    this.sendFrame(FRAME.appReset);
   }
 
   resetUnprocessed(): void {
@@ -124,200 +155,250 @@ export class MuxStream implements Stream {
   }
 
   ping(): void {
-    if (this.#state !== "open" || this.awaitsPong) return;
+    if (!this.isOpen || !this.isAttached || this.awaitsPong) return;
     this.awaitsPong = true;
-    this.#session.sendFrame(FRAME.ping, this.id);
+    this.sendFrame(FRAME.ping);
   }
 
   pause(): void {
-    this.#isPaused = true;
+    this.receiver.isPaused = true;
   }
 
   resume(): void {
-    if (!this.#isPaused) return;
-    this.#isPaused = false;
-    if (
-      this.#buffered !== undefined ||
-      this.#owesPong ||
-      this.#peerEnd === "announced" ||
-      this.#pendingClose !== undefined
-    )
-      this.#session.soon(() => this.#deliverBuffered());
+    const { receiver } = this;
+    if (!receiver.isPaused) return;
+    receiver.isPaused = false;
+    if (receiver.isBuffering || receiver.end === "pending" || this.#owesPong || this.hasFailed)
+      this.deps.soon(() => this.catchUp());
   }
 
   endWrite(): void {
-    if (this.#state !== "open" || this.#hasEnded) return;
-    this.#hasEnded = true;
-    this.#session.sendFrame(FRAME.end, this.id);
+    if (this.#state !== "open" || this.ownEnd !== "none") return;
+    this.ownEnd = "due";
+    this.#sendEnd();
   }
 
-  /** Like closing a socket: half-closes, and further data from the peer gets a reset. */
+  /** Like closing a socket: half-closes, and unread or further data from the peer gets a reset. */
   close(): void {
-    if (this.#state === "open" && !this.#hasEnded) this.#session.sendFrame(FRAME.end, this.id);
-    this.#leave();
+    this.endWrite();
+    const isInOrder = this.ownEnd === "sent" && this.receiver.bufferedBytes === 0;
+    this.closeWith(isInOrder ? undefined : FRAME.reset);
   }
 
   reset(): void {
-    if (this.#state === "open") this.#session.sendFrame(FRAME.reset, this.id);
-    this.#leave();
+    this.closeWith(FRAME.reset);
   }
 
-  #leave(): void {
+  /** Closes the stream after one last frame. No event follows. */
+  closeWith(kind: FrameKind | undefined): void {
     if (this.#state === "closed") return;
+    if (kind !== undefined) this.sendFrame(kind);
     this.#state = "closed";
-    this.#releaseBuffered();
-    this.#session.forget(this.id);
+    this.receiver.close();
+    this.#resumption?.cancel();
+    this.detach();
+  }
+
+  // ---- for the receiver and the resumption
+
+  sendFrame(kind: FrameKind, payload?: Uint8Array | number): void {
+    if (this.isAttached && this.#state !== "queued")
+      this.#session?.writer.writeControl(kind, this.id, payload);
+  }
+
+  deliver(bytes: Uint8Array, start: number, end: number): void {
+    this.handler.onData(this, bytes, start, end);
+  }
+
+  measureRttMs(): number {
+    const { ping } = this.#session as ParentSession;
+    ping.measure();
+    return ping.rttMs;
+  }
+
+  /** Delivers the events that have waited for the owner. */
+  catchUp(): void {
+    const { receiver } = this;
+    receiver.catchUp();
+    if (receiver.isBuffering || this.#state !== "open") return;
+    if (this.#owesPong) this.sendFrame(FRAME.pong);
+    this.#owesPong = false;
+    if (receiver.end === "pending") {
+      receiver.end = "delivered";
+      this.handler.onEnd(this);
+    }
+    if (this.#pendingError !== undefined) this.#die(this.#pendingError);
+  }
+
+  /** Ends `isSuspended`. */
+  proceed(): void {
+    this.isSuspended = false;
+    this.#sendEnd();
+    this.writable();
+  }
+
+  /** Continues in the place of a stream that has carried a request to resume. */
+  takeOver(request: MuxStream): void {
+    const session = request.#session as ParentSession;
+    this.#session = session;
+    this.id = request.id;
+    session.replace(this);
+    request.id = 0;
+    request.closeWith(undefined);
+    this.#sendCredit = 0;
+    this.receiver.credit = 0;
+    this.awaitsPong = false; // the pong may be lost, and a peer that resumes has reached its app
+    this.#owesPong = false;
+  }
+
+  /** Leaves the session without a frame. */
+  detach(): void {
+    if (!this.isAttached) return;
+    this.#session?.forget(this);
+    this.id = 0;
+  }
+
+  /** A TCP stream drops its unread bytes as a socket does, unless their end has arrived. */
+  fail(code: string): void {
+    const { end, bufferedBytes } = this.receiver;
+    this.detach();
+    if (end === "pending" || (bufferedBytes > 0 && !this.isOpaque)) this.#pendingError = code;
+    else this.#die(code);
   }
 
   // ---- events from the session
 
-  opened(): void {
-    if (this.#state !== "opening") return;
-    this.#state = "open";
-    this.#session.sendFrame(this.http2Alpn === undefined ? FRAME.open : FRAME.openHttp2, this.id);
-    this.handler.onOpen(this);
+  attach(session: ParentSession, id: number): void {
+    this.#session = session;
+    this.id = id;
+    if (this.#state === "awaiting") this.#state = "queued";
+    this.#copyPeer(session);
+  }
+
+  /** Sends the first frame of a dialled stream, unless it has left `session` meanwhile. */
+  begin(session: ParentSession): void {
+    if (this.#state !== "queued" || session !== this.#session) return;
+    this.#state = "awaiting";
+    this.#copyPeer(session);
+    if (this.resumeRequest === undefined)
+      this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type));
+    else this.sendFrame(FRAME.resume, writeResume(this.resumeRequest));
+    if (this.type !== "tcp") this.#opened();
   }
 
   writable(): void {
-    this.isWaiting = false;
     if (this.#state === "open" && this.#sendCredit > 0) this.handler.onWritable(this);
   }
 
-  /** Adds send credit. Returns false if the amount is invalid. */
-  credited(bytes: number): boolean {
-    const hadNone = this.#sendCredit === 0;
+  /** True if the peer may send a data frame of this length. */
+  mayReceive(bytes: number): boolean {
+    return this.#state === "open" && bytes <= this.receiver.credit && this.receiver.end === "none";
+  }
+
+  /** Returns false on a protocol error. `word` is the payload of `credit` and `release`. */
+  onFrame(kind: FrameKind, word: number): boolean {
+    if (this.#state !== "open") return this.#state === "awaiting" && this.#onReply(kind);
+    switch (kind) {
+      case FRAME.credit:
+        return this.#onCredit(word);
+      case FRAME.release:
+        return this.receiver.onRelease(word);
+      case FRAME.reclaim:
+        this.sendFrame(FRAME.release, Math.max(0, this.#sendCredit - WINDOW_BYTES));
+        this.#sendCredit = Math.min(this.#sendCredit, WINDOW_BYTES);
+        return true;
+      case FRAME.end:
+        this.#onPeerEnd();
+        return true;
+      case FRAME.reset:
+        this.#onReset();
+        return true;
+      case FRAME.ping:
+        if (this.#owesPong) return false;
+        this.#owesPong = true;
+        this.catchUp();
+        return true;
+      case FRAME.pong:
+        if (!this.awaitsPong) return false;
+        this.awaitsPong = false;
+        this.deps.soon(() => this.writable());
+        return true;
+      case FRAME.unprocessed:
+        this.isUnprocessed = true;
+        return true;
+      case FRAME.appReset:
+        this.isAppReset = true;
+        return true;
+      default:
+        return this.resumption.onFrame(kind);
+    }
+  }
+
+  /** `code` is an errno name, or a MeshRefusal if the session never opened. */
+  onSessionLost(code: string): void {
+    if (this.#resumption?.onSessionLost(code) === true) return;
+    this.isSessionGone = true;
+    if (this.isOpen && this.isOpaque && this.receiver.end === "none") this.deps.onTruncated();
+    this.fail(code);
+  }
+
+  #copyPeer(session: ParentSession): void {
+    this.mesh = session.peerFor(this.type);
+    this.peerAddress = session.peerAddress;
+    this.peerPort = session.peerPort;
+  }
+
+  #opened(): void {
+    this.#state = "open";
+    this.mayRedial = false;
+    this.handler.onOpen(this);
+  }
+
+  #onReply(kind: FrameKind): boolean {
+    if (kind === FRAME.accept) this.#opened();
+    else if (kind === FRAME.reset) this.#die("refused");
+    else if (kind === FRAME.decline) this.#die("overloaded");
+    else if (kind === FRAME.unknown) this.#die("unknown");
+    else return false;
+    return true;
+  }
+
+  #onCredit(bytes: number): boolean {
+    if (this.#sendCredit === 0) this.deps.soon(() => this.writable());
     this.#sendCredit += bytes;
-    if (bytes === 0 || this.#sendCredit > WINDOW_BYTES) return false;
-    if (hadNone) this.#session.soon(() => this.writable());
-    return true;
+    return bytes > 0 && this.#sendCredit <= WINDOW_BYTES_MAX;
   }
 
-  /** Returns false if the previous ping has no reply yet. */
-  pinged(): boolean {
-    if (this.#owesPong) return false;
-    this.#owesPong = true;
-    if (!this.mustBuffer) this.#sendPong();
-    return true;
+  /** A resumed stream repeats its `end`. */
+  #onPeerEnd(): void {
+    if (this.receiver.end === "none") this.receiver.end = "pending";
+    this.#leaveIfComplete();
+    this.catchUp();
   }
 
-  #sendPong(): void {
-    this.#owesPong = false;
-    if (this.#state === "open") this.#session.sendFrame(FRAME.pong, this.id);
+  #onReset(): void {
+    if (this.#resumption?.onReset() === true) return;
+    const isUnprocessed = this.type === "tcp" && this.isUnprocessed && this.receiver.received === 0;
+    this.fail(isUnprocessed ? UNPROCESSED : "ECONNRESET");
   }
 
-  /** Returns false if no ping was sent. */
-  ponged(): boolean {
-    if (!this.awaitsPong) return false;
-    this.awaitsPong = false;
-    this.#session.soon(() => this.writable());
-    return true;
+  #sendEnd(): void {
+    if (this.ownEnd !== "due" || this.isSuspended || !this.isAttached) return;
+    this.ownEnd = "sent";
+    this.sendFrame(FRAME.end);
+    this.#leaveIfComplete();
   }
 
-  /**
-   * Called at the start of a data frame. Returns false if it exceeds the credit or follows the
-   * peer's end.
-   */
-  announced(bytes: number): boolean {
-    this.#receiveCredit -= bytes;
-    return this.#receiveCredit >= 0 && this.#peerEnd === "none";
+  #leaveIfComplete(): void {
+    if (!this.isComplete) return;
+    this.detach();
+    this.#resumption?.onComplete();
   }
 
-  get mustBuffer(): boolean {
-    return this.#isPaused || this.#buffered !== undefined;
-  }
-
-  buffer(bytes: Uint8Array, start: number, end: number): void {
-    this.#buffered ??= [];
-    if (this.#buffered.length === PIECES_MAX) this.#join(this.#buffered);
-    this.#buffered.push(this.#session.blockPool.copy(bytes, start, end));
-  }
-
-  /**
-   * Joins the last half of the pieces, plus each earlier piece that is no larger than all that
-   * follow it. So no byte is copied more than a few times, however small the peer's pieces are.
-   */
-  #join(buffered: PooledChunk[]): void {
-    let from = buffered.length;
-    let length = 0;
-    for (const { start, end } of buffered.toReversed()) {
-      if (from <= PIECES_MAX / 2 && end - start > length) break;
-      length += end - start;
-      from--;
-    }
-    const joined = buffered.splice(from);
-    const bytes = concat(joined.map((piece) => piece.bytes.subarray(piece.start, piece.end)));
-    this.#giveBack(joined);
-    buffered.push({ bytes, start: 0, end: bytes.length });
-  }
-
-  #releaseBuffered(): void {
-    if (this.#buffered !== undefined) this.#giveBack(this.#buffered);
-    this.#buffered = undefined;
-  }
-
-  #giveBack(pieces: readonly PooledChunk[]): void {
-    for (const piece of pieces) this.#session.blockPool.give(piece);
-  }
-
-  /** Delivers bytes to the handler. [end, end + EDIT_HEADROOM) may be overwritten. */
-  deliver(bytes: Uint8Array, start: number, end: number): void {
-    this.#deliveredBytes += end - start;
-    this.handler.onData(this, bytes, start, end);
-    this.#giveCredit();
-  }
-
-  #deliverBuffered(): void {
-    while (this.#buffered !== undefined && !this.#isPaused && this.#state === "open") {
-      const piece = this.#buffered[0] as PooledChunk;
-      const { start } = piece;
-      piece.start = Math.min(piece.end, start + PAYLOAD_BYTES_MAX);
-      if (piece.start === piece.end) this.#dropFirst(this.#buffered);
-      this.#session.deliverStaged(this, piece.bytes, start, piece.start);
-      if (piece.start === piece.end) this.#session.blockPool.give(piece);
-    }
-    if (this.mustBuffer) return;
-    if (this.#owesPong) this.#sendPong();
-    if (this.#peerEnd === "announced") this.#reportEnd();
-    if (this.#pendingClose !== undefined) this.#die(this.#pendingClose);
-  }
-
-  #dropFirst(buffered: PooledChunk[]): void {
-    buffered.shift();
-    if (buffered.length === 0) this.#buffered = undefined;
-  }
-
-  #giveCredit(): void {
-    if (this.#deliveredBytes < WINDOW_BYTES / 2 || this.#state !== "open") return;
-    this.#receiveCredit += this.#deliveredBytes;
-    this.#session.sendCredit(this.id, this.#deliveredBytes);
-    this.#deliveredBytes = 0;
-  }
-
-  /** Returns false if the peer had already half-closed. */
-  peerEnded(): boolean {
-    if (this.#peerEnd !== "none") return false;
-    this.#peerEnd = "announced";
-    this.#reportEnd();
-    return true;
-  }
-
-  #reportEnd(): void {
-    if (this.mustBuffer || this.#state !== "open") return;
-    this.#peerEnd = "delivered";
-    this.handler.onEnd(this);
-  }
-
-  /** Called when the session is lost or the peer resets the stream. */
-  died(reason: CloseReason): void {
-    if (this.#state === "open" && this.#buffered !== undefined) this.#pendingClose = reason;
-    else this.#die(reason);
-  }
-
-  #die(reason: CloseReason): void {
+  #die(code: string): void {
     if (this.#state === "closed") return;
     const wasOpen = this.#state === "open";
-    this.#leave();
-    const code = "code" in reason ? reason.code : "ECONNRESET";
+    this.closeWith(undefined);
     this.handler.onClose(this, { is: wasOpen ? "failed" : "connect_failed", code });
   }
 }

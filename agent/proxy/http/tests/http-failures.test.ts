@@ -276,7 +276,7 @@ describe("upstream failures", () => {
     settle(mesh, 100);
     expect(client.take()).toBe(ok("told"));
     expect(mesh.server.plane.openConnections).toBe(0);
-    expect(mesh.server.streams?.isDrained).toBe(true);
+    expect(mesh.server.streams.pollDrained()).toBe(true);
   });
 
   test("a POST to an agent that dies gets 503 UC and is not retried", () => {

@@ -482,7 +482,7 @@ describe("connection.sni at an app that terminates TLS", () => {
       const from = isMesh
         ? {
             address: "10.0.0.1",
-            mesh: { identity: CLIENT_ID, serverName: SERVER_NAME, alpn: "ironmesh/3+opaque" },
+            mesh: { identity: CLIENT_ID, serverName: SERVER_NAME, alpn: "ironmesh/tcp" },
           }
         : { address: "10.9.9.9", to: { address: "10.0.0.2", port: 8080 } };
       end.attach(fixture.mesh.server.arrive(end, from));

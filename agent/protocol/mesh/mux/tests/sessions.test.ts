@@ -16,7 +16,7 @@ test("peers of a draining server open new streams on other connections, and open
   const before = talk(w, 1, 2_000_000);
   w.clock.pass(20);
   w.accepting.drain();
-  expect(w.accepting.isDrained).toBe(false);
+  expect(w.accepting.pollDrained()).toBe(false);
   w.clock.pass(30);
   const after = talk(w, 2, 1_000);
   w.clock.pass(20_000);
@@ -24,7 +24,7 @@ test("peers of a draining server open new streams on other connections, and open
   expect(after.outcome.got).toBe(1_000);
   expect(w.events).toContain("retiring");
   expect(before.stream.isRetiring).toBe(true);
-  expect(w.accepting.isDrained).toBe(true);
+  expect(w.accepting.pollDrained()).toBe(true);
   expect(w.sessions.length).toBeGreaterThan(1);
 });
 
@@ -35,10 +35,10 @@ test("a server has drained when its peers have closed their connections", () => 
   w.clock.pass(20);
   w.accepting.drain();
   for (let ms = 0; ms < 50; ms++) {
-    expect(w.accepting.isDrained).toBe(w.sessions.every((one) => !one.isOpen));
+    expect(w.accepting.pollDrained()).toBe(w.sessions.every((one) => !one.isOpen));
     w.clock.pass(1);
   }
-  expect(w.accepting.isDrained).toBe(true);
+  expect(w.accepting.pollDrained()).toBe(true);
 });
 
 test("a draining server waits one second for a peer that does not close", () => {
@@ -48,9 +48,9 @@ test("a draining server waits one second for a peer that does not close", () => 
   w.clock.pass(20);
   w.accepting.drain();
   w.clock.pass(900);
-  expect([peer.isOpen, w.accepting.isDrained]).toEqual([true, false]);
+  expect([peer.isOpen, w.accepting.pollDrained()]).toEqual([true, false]);
   w.clock.pass(200);
-  expect(w.accepting.isDrained).toBe(true);
+  expect(w.accepting.pollDrained()).toBe(true);
 });
 
 test("a renewed certificate ends no stream, and new ones use a new connection as soon as it is open", () => {
@@ -156,6 +156,6 @@ test("a stream opened just before the drain notice arrives is still served", () 
     w.client.dial(TARGET, { ...quiet, onEnd });
     w.clock.pass(5_000);
     expect(again?.outcome).toMatchObject({ got: 1_000, reason: undefined });
-    expect([w.accepting.isDrained, w.sessions[0]?.isOpen]).toEqual([true, false]);
+    expect([w.accepting.pollDrained(), w.sessions[0]?.isOpen]).toEqual([true, false]);
   }
 });

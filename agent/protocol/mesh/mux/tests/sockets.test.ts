@@ -1,20 +1,21 @@
-// Tests opaque streams on real sockets and the runtime's TLS. A man in the middle can end either
+// Tests TCP streams on real sockets and the runtime's TLS. A man in the middle can end either
 // direction with a FIN.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { createHash, randomBytes } from "node:crypto";
 import { once } from "node:events";
 import net from "node:net";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { type TestLeaf, testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
-import { MESH_ALPN_OPAQUE, MESH_ALPNS } from "../../../api/session/mesh-wire.ts";
-import type { Stream } from "../../../base/net/net.ts";
-import { Loop } from "../../../os/loop/loop.ts";
-import { listenTcp, localEnd } from "../../../os/loop/socket.ts";
-import { OsNetwork } from "../../../os/network.ts";
-import { AppDials } from "../../../os/tcp/transparent-dial.ts";
-import { MeshTls } from "../../../os/tls/mesh-tls.ts";
-import { OpaqueStreams } from "./opaque-streams.ts";
-import { ResumableStreams } from "./resumable-streams.ts";
+import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
+import { muxDeps } from "../../../../../test/support/network/mux-deps.ts";
+import { CONFIG } from "../../../../../test/support/network/mux-pair.ts";
+import { type TestLeaf, testCa, testLeaf } from "../../../../../test/support/security/test-pki.ts";
+import { MESH_ALPN_STREAMS, MESH_ALPNS } from "../../../../api/session/mesh-wire.ts";
+import type { Stream } from "../../../../base/net/net.ts";
+import { Loop } from "../../../../os/loop/loop.ts";
+import { listenTcp, localEnd } from "../../../../os/loop/socket.ts";
+import { OsNetwork } from "../../../../os/network.ts";
+import { AppDials } from "../../../../os/tcp/transparent-dial.ts";
+import { MeshTls } from "../../../../os/tls/mesh-tls.ts";
+import { MuxPool } from "../pool.ts";
 
 const A = "spiffe://test.mesh/ns/default/sa/a";
 const B = "spiffe://test.mesh/ns/default/sa/b";
@@ -35,21 +36,21 @@ afterAll(() => {
 
 const counts = { cut: 0 };
 
-function streamsOf(mesh: MeshTls): OpaqueStreams {
+function streamsOf(mesh: MeshTls, onStream = (stream: Stream) => stream.reset()): MuxPool {
   const network = new OsNetwork(loop, mesh, new AppDials(loop, false));
-  const links = new ResumableStreams(
-    { resumeAlpn: "resume" },
+  return new MuxPool(
+    { ...CONFIG, sessionAlpn: MESH_ALPN_STREAMS },
     {
-      network,
-      timers: loop.wheel,
+      ...muxDeps(network, {
+        nowMs: () => loop.nowMs(),
+        after: (ms, task) => loop.wheel.after(ms, task),
+      }),
+      stage: network.receiveRegion,
       soon: (task) => loop.again({ onReady: task }),
-      randomBytes,
-      onCut: () => counts.cut++,
-      onResumed() {},
-      onNotResumed() {},
+      onTruncated: () => counts.cut++,
+      onStream,
     },
   );
-  return new OpaqueStreams({ alpn: MESH_ALPN_OPAQUE }, { network, links });
 }
 
 async function until(holds: () => boolean, what: string): Promise<void> {
@@ -92,7 +93,7 @@ async function connected() {
   counts.cut = 0;
   const mesh = new MeshTls(loop, MESH_ALPNS);
   mesh.setKeys({ identities: [keys.b], trustBundle: keys.trustBundle });
-  const accepting = streamsOf(mesh);
+  const accepting = streamsOf(mesh, (stream) => server.attach(stream));
   const server = new TextEnd();
   const fd = listenTcp(loop, "127.0.0.1", 0);
   if (!fd.ok) throw new Error(fd.error);
@@ -100,10 +101,7 @@ async function connected() {
   const listener = mesh.listen(
     fd.value,
     {
-      onAccept: (stream) => {
-        const take = (one: Stream) => void server.attach(one);
-        if (!accepting.accept(stream, take)) take(stream);
-      },
+      onAccept: (stream) => accepting.accept(stream),
       onRefused: () => {},
       onRefusedPeer: () => {},
       onVerified: () => {},
@@ -125,7 +123,7 @@ async function connected() {
       port: middle.port,
       as: A,
       serverName: NAME,
-      alpn: MESH_ALPN_OPAQUE,
+      alpn: CONFIG.alpns.tcp,
       peers: [B],
     },
     client,
@@ -141,9 +139,9 @@ test("each direction half-closes independently and in order", async () => {
   await until(() => server.hasEnded, "the client's end");
   server.send("late answer");
   server.end();
-  await until(() => client.closed !== undefined && server.closed !== undefined, "both ends");
+  await until(() => client.hasEnded && server.hasEnded, "both ends");
   expect(client.text).toBe("late answer");
-  expect([client.closed, server.closed]).toEqual([{ is: "ended" }, { is: "ended" }]);
+  expect([client.closed, server.closed]).toEqual([undefined, undefined]);
   expect(counts).toEqual({ cut: 0 });
 });
 
@@ -212,8 +210,8 @@ test("megabytes in both directions arrive intact at readers that pause", async (
   }
   client.end();
   server.end();
-  await until(() => client.closed !== undefined && server.closed !== undefined, "both ends");
+  await until(() => client.hasEnded && server.hasEnded, "both ends");
   expect([client.bytesReceived, server.bytesReceived]).toEqual([payload.length, payload.length]);
   expect(hashes.map((hash) => hash.digest("hex"))).toEqual([hashOf(payload), hashOf(payload)]);
-  expect([client.closed, server.closed]).toEqual([{ is: "ended" }, { is: "ended" }]);
+  expect([client.closed, server.closed]).toEqual([undefined, undefined]);
 });

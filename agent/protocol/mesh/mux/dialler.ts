@@ -1,0 +1,167 @@
+// Chooses the session for each dialled stream, and opens, replaces and closes those sessions. A
+// session belongs to one pair of identities and one target, so streams share only with their equals.
+import type { Timer } from "../../../base/clock.ts";
+import type { MeshTarget, Network } from "../../../base/net/net.ts";
+import { MuxSession, type MuxSessionDeps, type MuxSessionEvents } from "./session.ts";
+import type { MuxStream } from "./stream.ts";
+
+/**
+ * Streams per session before another is dialled, because one thread of the peer serves a whole
+ * session.
+ */
+const SPREAD_AT = 8;
+const SESSIONS_PER_TARGET_MAX = 4;
+/** Above this, more sessions are dialled even beyond SESSIONS_PER_TARGET_MAX. */
+const STREAMS_PER_SESSION = 256;
+/**
+ * While another session is being dialled, an open one accepts up to this many streams, which saves
+ * them the handshake.
+ */
+const TAKES_MEANWHILE = 16;
+/** Idle timeout of a dialled session without streams. */
+const IDLE_MS = 60_000;
+/** Connect timeout of a session that was dialled ahead, with no stream waiting for it. */
+const AHEAD_MS = 5_000;
+/** Time for the peer of a closing session to read the rest. */
+const CLOSE_MS = 30_000;
+
+export interface MuxDiallerDeps {
+  readonly network: Network;
+  /** Returns MeshTarget.source if the connection must bind it, and otherwise undefined. */
+  boundSource(target: MeshTarget): string | undefined;
+  /**
+   * Called when some streams are retiring; see Stream.isRetiring. Never called during a call from
+   * their owner.
+   */
+  onRetiring(): void;
+}
+
+/** The sessions that accept new streams for one key. */
+interface Group {
+  readonly key: string;
+  target: MeshTarget;
+  readonly sessions: MuxSession[];
+}
+
+export class MuxDialler {
+  /** All sessions, including retired ones. Those without streams have a timeout. */
+  readonly sessions = new Map<MuxSession, Timer | undefined>();
+  readonly #sessionAlpn: string;
+  readonly #deps: MuxDiallerDeps & MuxSessionDeps;
+  readonly #groups = new Map<string, Group>();
+
+  constructor(sessionAlpn: string, deps: MuxDiallerDeps & MuxSessionDeps) {
+    this.#sessionAlpn = sessionAlpn;
+    this.#deps = deps;
+  }
+
+  /** Adds the stream to a session, and returns that session. */
+  add(stream: MuxStream, target: MeshTarget): MuxSession {
+    const session = this.#sessionIn(this.#groupFor(target, stream.type === "tcp"));
+    if (session.streamCount === 0) this.#setTimeout(session, undefined);
+    session.add(stream);
+    return session;
+  }
+
+  /**
+   * Retires the sessions of identities whose certificates were renewed. A busy session stays in use
+   * until its replacement is open or has failed.
+   */
+  renewed(identities: ReadonlySet<string>): void {
+    for (const group of [...this.#groups.values()]) {
+      if (!identities.has(group.target.as)) continue;
+      for (const old of [...group.sessions]) {
+        if (old.streamCount === 0 || old.isConnecting) old.retire();
+        else this.#dialSession(group, () => old.retire());
+      }
+    }
+  }
+
+  /** TCP has sessions of its own, because they tolerate longer outages. */
+  #groupFor(target: MeshTarget, isTcp: boolean): Group {
+    const { as, address, port, serverName, peers } = target;
+    const source = this.#deps.boundSource(target);
+    const key = `${isTcp} ${source} ${as} ${address} ${port} ${serverName} ${peers.join(" ")}`;
+    for (const old of this.#groups.get(key)?.sessions.filter((one) => one.isExpiring) ?? [])
+      old.retire();
+    let group = this.#groups.get(key);
+    if (group === undefined) {
+      group = { key, target, sessions: [] };
+      this.#groups.set(key, group);
+    }
+    group.target = target; // its gateways may have changed
+    return group;
+  }
+
+  #sessionIn(group: Group): MuxSession {
+    const { sessions } = group;
+    const least = leastBusy(sessions);
+    const count = least?.streamCount ?? 0;
+    const isBusy =
+      count >= STREAMS_PER_SESSION ||
+      (count >= SPREAD_AT && sessions.length < SESSIONS_PER_TARGET_MAX);
+    const next = least === undefined || isBusy ? this.#dialSession(group) : least;
+    if (!next.isConnecting) return next;
+    const open = leastBusy(sessions.filter((one) => !one.isConnecting));
+    return open !== undefined && open.streamCount < TAKES_MEANWHILE ? open : next;
+  }
+
+  #dialSession(group: Group, settled: () => void = () => {}): MuxSession {
+    const { key, target, sessions } = group;
+    const leave = (session: MuxSession): void => {
+      const at = sessions.indexOf(session);
+      if (at < 0) return; // already removed, and the key may have new sessions by now
+      sessions.splice(at, 1);
+      if (sessions.length === 0) this.#groups.delete(key);
+    };
+    const events: MuxSessionEvents = {
+      onOpen: (session) => {
+        settled();
+        if (session.streamCount === 0) this.#onEmpty(session);
+      },
+      onRetired: (session) => {
+        leave(session);
+        this.#deps.soon(() => this.#deps.onRetiring());
+      },
+      onRedial: (stream) => {
+        // The other sessions to that host are likely to be stale too.
+        for (const other of sessions.filter((one) => !one.isConnecting)) other.retire();
+        this.add(stream, group.target);
+      },
+      onEmpty: (session) => this.#onEmpty(session),
+      onOver: (session) => {
+        leave(session);
+        this.#setTimeout(session, undefined);
+        this.sessions.delete(session);
+        settled();
+      },
+    };
+    const session = new MuxSession(this.#deps, events, target);
+    sessions.push(session);
+    this.#setTimeout(session, AHEAD_MS);
+    session.connection = this.#deps.network.dial({ ...target, alpn: this.#sessionAlpn }, session);
+    return session;
+  }
+
+  #onEmpty(session: MuxSession): void {
+    if (session.isConnecting) session.reset();
+    else if (session.retirement === "none") this.#setTimeout(session, IDLE_MS);
+    else {
+      this.#setTimeout(session, CLOSE_MS);
+      session.close();
+    }
+  }
+
+  /** At the timeout a session is retired, or reset if it was retired before. */
+  #setTimeout(session: MuxSession, ms: number | undefined): void {
+    const expire = (): void => (session.retirement === "none" ? session.retire() : session.reset());
+    this.sessions.get(session)?.cancel();
+    this.sessions.set(session, ms === undefined ? undefined : this.#deps.timers.after(ms, expire));
+  }
+}
+
+function leastBusy(sessions: readonly MuxSession[]): MuxSession | undefined {
+  let least = sessions[0];
+  for (const one of sessions) if (one.streamCount < (least?.streamCount ?? 0)) least = one;
+  return least;
+}

@@ -1,0 +1,168 @@
+// Tests that a TCP stream behaves like a connection of its own, although it shares a session.
+import { expect, test } from "bun:test";
+import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
+import {
+  CONFIG,
+  connectTcp,
+  quiet,
+  streamWorld,
+  TARGET,
+} from "../../../../../test/support/network/mux-pair.ts";
+
+const TCP = { ...TARGET, alpn: CONFIG.alpns.tcp };
+const RESET = { is: "failed", code: "ECONNRESET" } as const;
+
+test("TCP streams share a session with each other, but not with HTTP or another source address", () => {
+  const w = streamWorld(1);
+  for (let i = 0; i < 5; i++) connectTcp(w);
+  expect(w.dialled).toHaveLength(1);
+  connectTcp(w, "10.0.0.77");
+  w.client.dial(TARGET, quiet);
+  w.clock.pass(100);
+  expect(w.dialled.map(({ onSilence }) => onSilence !== undefined)).toEqual([true, true, false]);
+});
+
+test("a TCP stream does not open while the peer's agent is frozen, so it can still fail over", () => {
+  const w = streamWorld(2);
+  connectTcp(w);
+  w.sessions[0]?.pause();
+  const stream = w.client.dial(TCP, quiet);
+  w.clock.pass(1_000);
+  expect([stream.isOpen, stream.write(Uint8Array.of(1), 0, 1)]).toEqual([false, 0]);
+});
+
+test("a TCP stream that meets a stale session opens on a new one", () => {
+  const w = streamWorld(3);
+  const old = connectTcp(w);
+  w.sessions[0]?.reset();
+  const { client, server } = connectTcp(w);
+  client.send("hello");
+  w.clock.pass(100);
+  expect([old.client.closed?.is, client.closed, server.text]).toEqual([
+    "failed",
+    undefined,
+    "hello",
+  ]);
+});
+
+test("an outage fails only the streams that have written, and new streams use a new session", () => {
+  const w = streamWorld(4);
+  const [idle, busy] = [connectTcp(w), connectTcp(w)];
+  idle.client.send("a");
+  w.clock.pass(100);
+  const sinceMs = w.clock.nowMs();
+  w.sessions[0]?.pause();
+  busy.client.send("lost");
+  w.serve((stream) => new TextEnd().attach(stream));
+  const opening = w.client.dial(TCP, quiet);
+  w.clock.pass(2_000);
+  w.dialled[0]?.onSilence?.(sinceMs);
+  w.clock.pass(100);
+  expect([busy.client.closed, opening.isOpen]).toEqual([{ is: "failed", code: "ETIMEDOUT" }, true]);
+  w.sessions[0]?.resume();
+  idle.client.send("b");
+  w.clock.pass(100);
+  expect([idle.server.text, idle.client.closed, busy.server.closed]).toEqual([
+    "ab",
+    undefined,
+    RESET,
+  ]);
+});
+
+test("a reset reaches a paused reader at once, and is not counted as a truncation", () => {
+  const w = streamWorld(5);
+  const { client, server } = connectTcp(w);
+  server.stream?.pause();
+  client.send("unread");
+  client.stream?.reset();
+  w.clock.pass(100);
+  expect([server.closed, w.events]).toEqual([RESET, []]);
+});
+
+test.each(["", "last bytes"])(
+  "a paused reader gets %j and their end after the session is lost",
+  (text) => {
+    const w = streamWorld(6);
+    const { client, server } = connectTcp(w);
+    client.stream?.pause();
+    server.send(text);
+    server.end();
+    w.clock.pass(100);
+    w.sessions[0]?.reset();
+    w.clock.pass(100);
+    client.stream?.resume();
+    w.clock.pass(100);
+    expect([client.text, client.hasEnded, client.closed]).toEqual([text, true, RESET]);
+  },
+);
+
+test("closing a stream with unread bytes resets a sender that has no credit left", () => {
+  const w = streamWorld(7);
+  const { client, server } = connectTcp(w);
+  server.stream?.pause();
+  client.send(new Uint8Array(1 << 20));
+  w.clock.pass(1_000);
+  server.stream?.close();
+  w.clock.pass(100);
+  expect(client.closed).toEqual(RESET);
+});
+
+/** Completes an upload that the peer's agent has not read yet. */
+function unreadUpload(seed: number) {
+  const w = streamWorld(seed, false);
+  const { client, server } = connectTcp(w);
+  server.end();
+  w.clock.pass(100);
+  w.sessions[0]?.pause();
+  client.send("upload");
+  client.stream?.close();
+  return { w, server };
+}
+
+test("a retired session closes only after the peer has read the last bytes of its TCP streams", () => {
+  const { w, server } = unreadUpload(8);
+  w.client.renewed(new Set([TARGET.as]));
+  w.clock.pass(20_000);
+  expect(w.dialled[0]?.isOpen).toBe(true);
+  w.sessions[0]?.resume();
+  w.clock.pass(100);
+  expect([server.text, server.hasEnded, w.dialled[0]?.isOpen]).toEqual(["upload", true, false]);
+});
+
+test("a retired session whose peer never reads is reset after 30 s", () => {
+  const { w } = unreadUpload(9);
+  w.client.renewed(new Set([TARGET.as]));
+  w.clock.pass(30_100);
+  expect(w.dialled[0]?.isOpen).toBe(false);
+});
+
+test.each([
+  ["until the peer has read the last bytes", 100],
+  ["3 s for a peer that does not read", 3_000],
+])("a drain waits %s", (_, ms) => {
+  const { w } = unreadUpload(10);
+  w.client.drain();
+  w.client.pollDrained();
+  w.clock.pass(ms);
+  expect(w.client.pollDrained()).toBe(false);
+  if (ms < 3_000) w.sessions[0]?.resume();
+  w.clock.pass(50);
+  expect(w.client.pollDrained()).toBe(true);
+});
+
+test("on a blocked session a small write overtakes the bulk transfers, which share the rest evenly", () => {
+  const w = streamWorld(11, false);
+  const [small, ...bulk] = [connectTcp(w), connectTcp(w), connectTcp(w), connectTcp(w)];
+  const received = () => bulk.map(({ server }) => server.bytesReceived);
+  const total = () => received().reduce((sum, bytes) => sum + bytes);
+  for (const { client, server } of bulk) {
+    server.keepsText = false;
+    client.send(new Uint8Array(4 << 20));
+  }
+  w.clock.until(() => total() > 3 << 20);
+  const before = total();
+  small.client.send("GET");
+  w.clock.until(() => small.server.text === "GET");
+  expect(total() - before).toBeLessThan(150_000); // the socket's buffer and one frame
+  expect(Math.min(...received())).toBeGreaterThan(900_000);
+});

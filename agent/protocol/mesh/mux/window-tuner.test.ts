@@ -1,0 +1,122 @@
+// Tests the growth of windows between two agents, over a link with a fixed delay and rate in
+// virtual time.
+import { expect, test } from "bun:test";
+import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { muxFrame } from "../../../../test/support/network/mux-frames.ts";
+import { connectTcp, streamWorld } from "../../../../test/support/network/mux-pair.ts";
+import type { Stream } from "../../../base/net/net.ts";
+import type { MovedLink } from "../../../base/net/relay-state.ts";
+import { WINDOW_BUDGET_LIMITS } from "../../../base/net/window-budget.ts";
+import { FRAME, WINDOW_BYTES, WINDOW_BYTES_MAX } from "./frame.ts";
+import { IDLE_AFTER_MS } from "./window-tuner.ts";
+
+const BODY = new Uint8Array(40e6);
+
+function linkOf(rttMs: number, bytesPerMs: number) {
+  const w = streamWorld(1, false);
+  const pair = connectTcp(w);
+  const delay = (from: Stream, to: Stream): void => {
+    let freeMs = 0;
+    from.write = (bytes, start, end) => {
+      const copy = bytes.slice(start, end);
+      freeMs = Math.max(freeMs, w.clock.nowMs()) + copy.length / bytesPerMs;
+      const arrive = () => to.handler.onData(to, copy, 0, copy.length);
+      w.clock.after(freeMs + rttMs / 2 - w.clock.nowMs(), arrive);
+      return copy.length;
+    };
+  };
+  const [near, far] = [w.dialled[0] as Stream, w.sessions[0] as Stream];
+  delay(near, far);
+  delay(far, near);
+  /** Returns the share of the link's rate that the transfer reached. */
+  const transfer = (from: TextEnd, to: TextEnd): number => {
+    const [startMs, before] = [w.clock.nowMs(), to.bytesReceived];
+    to.keepsText = false;
+    from.send(BODY);
+    w.clock.until(() => to.bytesReceived === before + BODY.length);
+    return BODY.length / (w.clock.nowMs() - startMs) / bytesPerMs;
+  };
+  return { ...w, ...pair, near, transfer };
+}
+
+test("windows fill a long link in both directions, and stay near its bandwidth-delay product", () => {
+  const { client, server, budget, transfer } = linkOf(40, 25_000);
+  expect(transfer(client, server)).toBeGreaterThan(0.9);
+  expect(budget.used).toBeLessThan(5 * 40 * 25_000);
+  expect(transfer(server, client)).toBeGreaterThan(0.9);
+});
+
+test("a window stays small on a short link, and within its maximum on a very long one", () => {
+  for (const [rttMs, bytesMax] of [
+    [0.1, WINDOW_BYTES],
+    [300, WINDOW_BYTES_MAX],
+  ] as const) {
+    const { client, server, budget, transfer } = linkOf(rttMs, 1e6);
+    transfer(client, server);
+    expect(budget.used).toBeLessThan(bytesMax);
+  }
+});
+
+test("a slow reader's window does not grow", () => {
+  const { client, server, budget, clock } = linkOf(40, 25_000);
+  server.keepsText = false;
+  server.onText = ({ stream }) => {
+    stream?.pause();
+    clock.after(200, () => stream?.resume());
+  };
+  client.send(BODY);
+  clock.pass(4_000);
+  expect([server.bytesReceived > 1e6, budget.used]).toEqual([true, 0]);
+});
+
+test("an idle stream returns its window to the budget, grows again, and returns it when it closes", () => {
+  const { client, server, budget, clock, transfer } = linkOf(40, 25_000);
+  transfer(client, server);
+  expect(budget.used).toBeGreaterThan(1e6);
+  clock.pass(2 * IDLE_AFTER_MS);
+  expect(budget.used).toBe(0);
+  expect(transfer(client, server)).toBeGreaterThan(0.9);
+  client.stream?.reset();
+  clock.pass(100);
+  expect(budget.used).toBe(0);
+});
+
+test("a stalled reader holds no more than its window, which stays counted", () => {
+  const { client, server, budget, clock, transfer } = linkOf(40, 25_000);
+  transfer(client, server);
+  server.stream?.pause();
+  client.send(BODY);
+  clock.pass(4 * IDLE_AFTER_MS);
+  expect(BODY.length - client.unsentBytes).toBe(WINDOW_BYTES + budget.used);
+  server.stream?.resume();
+  clock.until(() => server.bytesReceived === 2 * BODY.length);
+});
+
+test("a peer that has used up its share transfers with the initial window", () => {
+  const { client, server, budget, transfer } = linkOf(40, 25_000);
+  budget.charge("10.0.0.1", WINDOW_BUDGET_LIMITS.peerBytesMax);
+  expect(transfer(client, server)).toBeLessThan(0.3);
+  expect(budget.used).toBe(WINDOW_BUDGET_LIMITS.peerBytesMax);
+});
+
+test("the unread bytes of a restored stream count against the budget", () => {
+  const { accepting, budget } = streamWorld(1);
+  const moved = { peerAddress: "10.0.0.1", ownEnd: "none" } as MovedLink;
+  const stream = accepting.restore(moved, new Uint8Array(WINDOW_BYTES + 1_000), undefined);
+  expect(budget.used).toBe(1_000);
+  stream.reset();
+  expect(budget.used).toBe(0);
+});
+
+test.each([
+  ["sends beyond its credit", 5, muxFrame(FRAME.data, 1, new Uint8Array(WINDOW_BYTES / 4))],
+  ["releases more credit than it has", 1, muxFrame(FRAME.release, 1, WINDOW_BYTES + 1)],
+  ["grants more than the largest window", 1, muxFrame(FRAME.credit, 1, WINDOW_BYTES_MAX)],
+  ["replies to a ping that was not sent", 1, muxFrame(FRAME.sessionPong, 0)],
+])("a peer that %s is disconnected", (_, times, frame) => {
+  const { server, near, clock } = linkOf(1, 1e6);
+  server.stream?.pause();
+  for (let i = 0; i < times; i++) near.write(frame, 0, frame.length);
+  clock.pass(100);
+  expect(server.closed).toEqual({ is: "failed", code: "EPROTO" });
+});
