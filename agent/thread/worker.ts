@@ -12,7 +12,11 @@ import { SeededRandom } from "../base/clock.ts";
 import { stackOf } from "../base/errors.ts";
 import { Lazy } from "../base/lazy.ts";
 import type { Stream } from "../base/net/net.ts";
-import { SharedWindowBudget, WINDOW_BUDGET_LIMITS } from "../base/net/window-budget.ts";
+import {
+  HTTP2_BUDGET_LIMITS,
+  SharedWindowBudget,
+  WINDOW_BUDGET_LIMITS,
+} from "../base/net/window-budget.ts";
 import { FIRST_RULES_SLOT, SharedSlots } from "../base/slots.ts";
 import type { FromThread, ThreadConfig, ToThread } from "../control/supervisor/thread-messages.ts";
 import { DenialLog, type DenialLogConfig } from "../observe/logs/denial-log.ts";
@@ -151,7 +155,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     soon,
     now: () => loop.nowMs(),
     arrivals: loop,
-    budget,
+    budget: budget.withLimits(HTTP2_BUDGET_LIMITS),
     timers: loop.wheel,
     stage: sockets.stage,
     webSocketKeys,

@@ -65,6 +65,13 @@ function underDeno(deno: string): void {
     ]);
   });
 
+  test("the receive windows of HTTP/2 and their budget pass their own suites", () => {
+    suites([
+      "agent/base/net/window-budget.test.ts",
+      "agent/protocol/http2/flow-control/connection-window.test.ts",
+    ]);
+  });
+
   test("the loop, TCP with and without io_uring, and addresses pass their own suites", () => {
     const files = [
       "loop/loop",

@@ -30,6 +30,11 @@ export interface WindowBudgetDeps {
 
 /** One peer's limit fills 10 Gbit/s over a round trip of 50 ms. */
 export const WINDOW_BUDGET_LIMITS = { bytesMax: 256 << 20, peerBytesMax: 64 << 20 } as const;
+/**
+ * HTTP/2 uses the same counters with a lower limit. Its peers may be anonymous and its credit is
+ * irrevocable, so the last quarter is left to the mux.
+ */
+export const HTTP2_BUDGET_LIMITS = { ...WINDOW_BUDGET_LIMITS, bytesMax: 192 << 20 } as const;
 
 export class SharedWindowBudget implements WindowBudget {
   readonly #config: WindowBudgetConfig;
@@ -38,6 +43,11 @@ export class SharedWindowBudget implements WindowBudget {
   constructor(config: WindowBudgetConfig, deps: WindowBudgetDeps) {
     this.#config = config;
     this.#deps = deps;
+  }
+
+  /** Returns a budget with other limits on the same counters. */
+  withLimits(limits: Omit<WindowBudgetConfig, "slots">): WindowBudget {
+    return new SharedWindowBudget({ ...this.#config, ...limits }, this.#deps);
   }
 
   acquire(peer: string, bytes: number): number {

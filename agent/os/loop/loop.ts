@@ -54,7 +54,8 @@ export const TASKS_PER_ITERATION_MAX = 1_024;
 const BATCH_AT = EVENTS_AT + EVENTS_MAX * 16;
 /** Staging area for bytes that must be copied before they are delivered. */
 export const STAGE_AT = BATCH_AT + BATCH_BYTES;
-export const STAGE_BYTES = 24_576;
+/** A full HTTP/2 frame with its chunked framing, plus EDIT_HEADROOM. */
+export const STAGE_BYTES = 24_640;
 /** Datagrams to be sent at the end of the iteration. */
 export const DATAGRAMS_AT = STAGE_AT + STAGE_BYTES;
 export const DATAGRAMS_BYTES = 32_768;

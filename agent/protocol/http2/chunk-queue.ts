@@ -1,43 +1,58 @@
-// A queue of copied chunks that a virtual connection's reader is not ready for. Small chunks are
-// coalesced, so content that arrives byte by byte has little overhead. Flow control windows limit
-// the total size.
+// A queue of copied bytes that a virtual connection's reader is not ready for. Content is stored
+// without framing and fills each chunk. The flow control windows therefore bound the memory, even
+// if content arrives byte by byte.
+
+/**
+ * `text` is a head or the end of a body. The others count for flow control, and `chunked` content
+ * gets its framing at delivery.
+ */
+export type ChunkKind = "text" | "content" | "chunked";
 
 export interface QueuedChunk {
+  readonly kind: ChunkKind;
   readonly bytes: Uint8Array;
   end: number;
-  /** The bytes of this chunk that count against the peer's flow control window. */
-  content: number;
 }
 
-const COALESCE_BYTES = 4_096;
+const COALESCE_BYTES = 2_048;
 
 export class ChunkQueue {
-  #pieces: QueuedChunk[] = [];
+  readonly #chunks: QueuedChunk[] = [];
+  readonly #chunkBytesMax: number;
 
-  get isEmpty(): boolean {
-    return this.#pieces.length === 0;
+  constructor(chunkBytesMax: number) {
+    this.#chunkBytesMax = chunkBytesMax;
   }
 
-  add(bytes: Uint8Array, start: number, end: number, content: number): void {
-    const length = end - start;
-    let last = this.#pieces.at(-1);
-    if (last === undefined || last.bytes.length - last.end < length) {
-      last = { bytes: new Uint8Array(Math.max(length, COALESCE_BYTES)), end: 0, content: 0 };
-      this.#pieces.push(last);
+  get isEmpty(): boolean {
+    return this.#chunks.length === 0;
+  }
+
+  add(bytes: Uint8Array, start: number, end: number, kind: ChunkKind): void {
+    for (let at = start; at < end; ) {
+      let last = this.#chunks.at(-1);
+      if (last?.kind !== kind || last.end === last.bytes.length) {
+        const size = Math.min(Math.max(end - at, COALESCE_BYTES), this.#chunkBytesMax);
+        last = { kind, bytes: new Uint8Array(size), end: 0 };
+        this.#chunks.push(last);
+      }
+      const count = Math.min(end - at, last.bytes.length - last.end);
+      last.bytes.set(bytes.subarray(at, at + count), last.end);
+      last.end += count;
+      at += count;
     }
-    last.bytes.set(bytes.subarray(start, end), last.end);
-    last.end += length;
-    last.content += content;
+  }
+
+  shift(): QueuedChunk | undefined {
+    return this.#chunks.shift();
   }
 
   takeAll(): readonly QueuedChunk[] {
-    const pieces = this.#pieces;
-    this.#pieces = [];
-    return pieces;
+    return this.#chunks.splice(0);
   }
 
   /** Discards all chunks and returns their flow-controlled bytes. */
   clear(): number {
-    return this.takeAll().reduce((sum, { content }) => sum + content, 0);
+    return this.takeAll().reduce((sum, { kind, end }) => (kind === "text" ? sum : sum + end), 0);
   }
 }

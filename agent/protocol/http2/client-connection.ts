@@ -9,8 +9,8 @@ import {
 } from "../../base/net/net.ts";
 import { ClientVirtualConnection } from "./client-virtual-connection.ts";
 import { Http2Connection } from "./connection.ts";
+import type { Windows } from "./flow-control/window-sizes.ts";
 import { CODE, PREFACE, SETTING, STREAM_ID_MAX } from "./frames/frame.ts";
-import type { Windows } from "./frames/window-sizes.ts";
 import { GracefulClose } from "./graceful-close.ts";
 import { FIELD_BYTES_MAX } from "./hpack/field-list.ts";
 import type { Http2Deps } from "./thread-state.ts";

@@ -123,7 +123,7 @@ export class ClientVirtualConnection extends VirtualConnection {
     const end = writeResponse(fields, facts, framing, isEmpty, bytes, start);
     if (this.tunnel === "none") this.#cacheHead(bytes, start, end, framing, isLast);
     this.settle(); // before delivery; see receiveData()
-    this.input.deliver(bytes, start, end, 0);
+    this.input.deliver(bytes, start, end, "text");
     return undefined;
   }
 
@@ -153,14 +153,14 @@ export class ClientVirtualConnection extends VirtualConnection {
     const { bytes, start } = this.wire.deps.stage;
     copy(known.text, 0, known.textLength, bytes, start);
     this.settle();
-    this.input.deliver(bytes, start, start + known.textLength, 0);
+    this.input.deliver(bytes, start, start + known.textLength, "text");
   }
 
   #receiveInterim(fields: FieldList): StreamError | undefined {
     const { bytes, start } = this.wire.bufferFor(fields);
     const end = writeResponse(fields, this.wire.deps.facts, "none", false, bytes, start);
     if (!this.#interim.spend(end - start)) return "interim_flood";
-    this.input.deliver(bytes, start, end, 0);
+    this.input.deliver(bytes, start, end, "text");
     return undefined;
   }
 
@@ -186,7 +186,7 @@ export class ClientVirtualConnection extends VirtualConnection {
     if (isLast) this.receiving = "done";
     const { bytes, start } = this.wire.bufferFor(fields);
     const accept = webSocketKeys.acceptOf(this.#key);
-    this.input.deliver(bytes, start, writeSwitch(fields, facts, accept, bytes, start), 0);
+    this.input.deliver(bytes, start, writeSwitch(fields, facts, accept, bytes, start), "text");
     if (isLast) this.input.end();
   }
 

@@ -4,10 +4,11 @@
 //
 //   connecting -> open -> retiring (GOAWAY sent or received, open streams continue) -> over
 //
-// At most Windows.connection bytes are received and not yet delivered, over all streams. Further
+// flow-control/connection-window.ts bounds the bytes received and not yet delivered. Further
 // limits are in frame-receiver.ts (input), frames/flood-guard.ts (useless work that a peer causes)
 // and frames/frame-writer.ts (output that a peer does not read).
 
+import { networkOf } from "../../base/net/ip-text.ts";
 import {
   type CloseReason,
   EDIT_HEADROOM,
@@ -15,6 +16,8 @@ import {
   type StreamHandler,
 } from "../../base/net/net.ts";
 import type { TlsFacts } from "../../base/net/tls-settings.ts";
+import { ConnectionWindow } from "./flow-control/connection-window.ts";
+import { WINDOWS, type Windows } from "./flow-control/window-sizes.ts";
 import { FrameReceiver } from "./frame-receiver.ts";
 import { codeOf } from "./frames/field-rules.ts";
 import {
@@ -29,7 +32,6 @@ import {
 import { FrameWriter } from "./frames/frame-writer.ts";
 import { PeerSettings } from "./frames/peer-settings.ts";
 import { StreamHistory } from "./frames/stream-history.ts";
-import { WINDOWS, type Windows } from "./frames/window-sizes.ts";
 import { trailerBlockBytesMax, writeTrailerBlock } from "./from-http1.ts";
 import { NO_TABLE } from "./hpack/encoder.ts";
 import type { FieldList } from "./hpack/field-list.ts";
@@ -56,9 +58,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   protected state: "connecting" | "open" | "over" = "connecting";
   isRetiring = false;
   sendWindow = INITIAL_WINDOW;
-  readonly windows: Windows;
-  #receiveWindow: number;
-  #consumedBytes = 0;
+  readonly receiveWindow: ConnectionWindow;
   readonly #waiting: VirtualConnection[] = [];
   #isWakeDue = false;
   /**
@@ -73,8 +73,13 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   constructor(deps: Http2Deps, windows: Windows = WINDOWS) {
     super(deps);
     this.deps = deps;
-    this.windows = windows;
-    this.#receiveWindow = windows.connection;
+    this.receiveWindow = new ConnectionWindow(windows, {
+      budget: deps.budget,
+      now: deps.now,
+      sendCredit: (id, bytes) => {
+        if (this.state === "open") this.out.word(FRAME.windowUpdate, id, bytes);
+      },
+    });
     this.out = new FrameWriter({
       buffers: deps.writeBuffers,
       soon: (task) => deps.soon(task),
@@ -202,19 +207,6 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.history.wasReset(id);
   }
 
-  /** Returns flow control credit for received bytes that were delivered or discarded. */
-  consumed(bytes: number): void {
-    this.#consumedBytes += bytes;
-    if (this.#consumedBytes < this.windows.connection / 2) return;
-    this.sendCredit(0, this.#consumedBytes);
-    this.#receiveWindow += this.#consumedBytes;
-    this.#consumedBytes = 0;
-  }
-
-  sendCredit(id: number, bytes: number): void {
-    if (this.state === "open") this.out.word(FRAME.windowUpdate, id, bytes);
-  }
-
   // ---- opening and closing
 
   /** Sends our SETTINGS first on the established connection. */
@@ -227,7 +219,8 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       this.out.bytes[at + 6 * i + 1] = name;
       writeWord(this.out.bytes, at + 6 * i + 2, value);
     });
-    this.out.word(FRAME.windowUpdate, 0, this.windows.connection - INITIAL_WINDOW);
+    this.out.word(FRAME.windowUpdate, 0, this.receiveWindow.initial.connection - INITIAL_WINDOW);
+    this.receiveWindow.onSettingsSent(networkOf(stream.peerAddress));
     this.out.open(stream);
   }
 
@@ -267,6 +260,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.isRetiring = true;
     this.stopReading();
     this.out.stop();
+    this.receiveWindow.close();
     const vconns = this.vconns.values();
     this.vconns.clear();
     this.ended(reason);
@@ -336,14 +330,13 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     end: number,
     isEditable: boolean,
   ): void {
-    this.#receiveWindow -= length;
-    if (this.#receiveWindow < 0) {
+    if (!this.receiveWindow.take(length)) {
       this.fail(CODE.flowControlError, "flow_control");
       return;
     }
     const vconn = this.vconns.get(id);
     if (vconn === undefined) {
-      this.consumed(length);
+      this.receiveWindow.consumed(length);
       this.late(id);
       return;
     }
@@ -351,7 +344,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     const isEnd = (flags & FLAG.endStream) !== 0;
     const wrong = vconn.receiveData(bytes, start, end, length, isEnd, isEditable);
     if (wrong === undefined) return;
-    this.consumed(length);
+    this.receiveWindow.consumed(length);
     this.refuseStream(id, codeOf(wrong), wrong);
   }
 
@@ -403,6 +396,10 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       this.out.frame(FRAME.settings, FLAG.ack, 0, 0);
       this.wakeSoon(); // more streams may be allowed
     }
+  }
+
+  protected override onSettingsAck(): void {
+    this.receiveWindow.onSettingsAck();
   }
 
   protected override onPing(bytes: Uint8Array, start: number): void {

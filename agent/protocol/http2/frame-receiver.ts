@@ -109,6 +109,7 @@ export abstract class FrameReceiver implements FrameEvents {
   protected abstract onReset(id: number, code: number): void;
   protected abstract onPriority(id: number, isWellFormed: boolean): void;
   protected abstract onSettings(bytes: Uint8Array, start: number, end: number): void;
+  protected abstract onSettingsAck(): void;
   protected abstract onPing(bytes: Uint8Array, start: number): void;
   /** Called for a PING acknowledgement. */
   protected abstract onPong(): void;
@@ -333,7 +334,9 @@ export abstract class FrameReceiver implements FrameEvents {
     const isAck = (frame.flags & FLAG.ack) !== 0;
     if (frame.stream !== 0) this.fail(CODE.protocolError, "settings");
     else if (isAck ? frame.length !== 0 : frame.length % 6 !== 0) this.sizeError();
-    else if (this.spendIdle("settings_flood") && !isAck) {
+    else if (!this.spendIdle("settings_flood")) return;
+    else if (isAck) this.onSettingsAck();
+    else {
       this.#hasSettings = true;
       this.onSettings(bytes, start, end);
     }

@@ -3,8 +3,9 @@
 // control credit is returned once bytes are delivered or discarded. A tunnel's data and end of
 // stream are queued until the tunnel is open.
 import type { CloseReason, Stream } from "../../base/net/net.ts";
-import { ChunkQueue } from "./chunk-queue.ts";
-import type { Windows } from "./frames/window-sizes.ts";
+import { type ChunkKind, ChunkQueue } from "./chunk-queue.ts";
+import type { ConnectionWindow } from "./flow-control/connection-window.ts";
+import { StreamWindow } from "./flow-control/stream-window.ts";
 import { copy } from "./hpack/copy.ts";
 import type { Http2Deps } from "./thread-state.ts";
 import { CHUNK_END, CHUNK_OVERHEAD, writeChunkSize } from "./to-http1.ts";
@@ -14,27 +15,23 @@ interface ReceivingStream extends Stream {
   readonly streamId: number;
   readonly tunnel: "none" | "asked" | "open";
   readonly hasReceived: boolean;
+  readonly expectedBytes: number;
   die(reason: CloseReason): void;
 }
 
 /** The part of an Http2Connection (connection.ts) that a receive buffer uses. */
 export interface ReceivingConnection {
   readonly deps: Http2Deps;
-  readonly windows: Windows;
+  readonly receiveWindow: ConnectionWindow;
   readonly pieceBytesMax: number;
   soon(task: () => void): void;
-  consumed(bytes: number): void;
-  sendCredit(id: number, bytes: number): void;
   onIdle(vconn: ReceivingStream): void;
 }
 
 export class ReceiveBuffer {
   readonly #vconn: ReceivingStream;
   readonly #wire: ReceivingConnection;
-  /** The receive window of the current stream. */
-  #window = 0;
-  /** Delivered bytes whose credit has not been returned yet. */
-  #delivered = 0;
+  readonly window: StreamWindow;
   #isPaused = false;
   /**
    * Usually undefined, because checking an empty queue would cost each stream an extra memory
@@ -50,22 +47,27 @@ export class ReceiveBuffer {
   constructor(vconn: ReceivingStream, wire: ReceivingConnection) {
     this.#vconn = vconn;
     this.#wire = wire;
+    this.window = new StreamWindow(wire.receiveWindow);
   }
 
   get isEmpty(): boolean {
     return this.#queue === undefined || this.#queue.isEmpty;
   }
 
-  /** Starts a new stream. */
-  begin(): void {
-    this.#window = this.#wire.windows.stream;
-    this.#delivered = 0;
+  /** Releases the window if the stream has ended and its data is delivered. */
+  settle(): void {
+    if (this.isEmpty && this.#receivingId === 0) this.window.release();
+  }
+
+  /** The current stream, or 0 if the peer sends no more on it. */
+  get #receivingId(): number {
+    return this.#vconn.hasReceived ? 0 : this.#vconn.streamId;
   }
 
   /** Discards the queued data. */
   forget(): void {
     this.#isEndDue = false;
-    this.#wire.consumed((this.#queue?.clear() ?? 0) + (this.#early?.clear() ?? 0));
+    this.window.discard((this.#queue?.clear() ?? 0) + (this.#early?.clear() ?? 0));
     this.#queue = undefined;
     this.#early = undefined;
   }
@@ -90,8 +92,8 @@ export class ReceiveBuffer {
 
   /** Called when the tunnel opens. Its early data is delivered after the current event. */
   onTunnelOpen(): void {
-    for (const { bytes, end, content } of this.#early?.takeAll() ?? [])
-      this.#enqueue(bytes, 0, end, content);
+    for (const { bytes, end, kind } of this.#early?.takeAll() ?? [])
+      this.#enqueue(bytes, 0, end, kind);
     this.#early = undefined;
     this.#scheduleDelivery();
   }
@@ -101,12 +103,6 @@ export class ReceiveBuffer {
     const vconn = this.#vconn;
     if (vconn.tunnel === "asked" || this.#mustQueue) this.#isEndDue = true;
     else if (vconn.isOpen) vconn.handler.onEnd(vconn);
-  }
-
-  /** Counts a frame against the window. Returns false if it exceeds it. */
-  takeWindow(length: number): boolean {
-    this.#window -= length;
-    return this.#window >= 0;
   }
 
   /**
@@ -119,65 +115,76 @@ export class ReceiveBuffer {
     return true;
   }
 
-  /** Delivers content with chunked framing. */
-  deliverChunked(bytes: Uint8Array, start: number, end: number): void {
-    const { bytes: stage, start: from } = this.#wire.deps.stage;
-    const most = this.#wire.pieceBytesMax - CHUNK_OVERHEAD;
-    for (let at = start; at < end; ) {
-      const until = Math.min(end, at + most);
-      const to = writeChunkSize(stage, from, until - at);
-      copy(bytes, at, until, stage, to);
-      copy(CHUNK_END, 0, CHUNK_END.length, stage, to + until - at);
-      this.deliver(stage, from, to + until - at + CHUNK_END.length, until - at);
-      at = until;
-    }
-  }
-
   /**
-   * Copies the bytes first, because the handler may overwrite what follows them, and that memory is
-   * in use.
+   * Like deliver(), but copies the bytes first. The handler may overwrite what follows them, and
+   * that memory is in use.
    */
-  deliverCopy(bytes: Uint8Array, start: number, end: number, content: number): void {
-    const { bytes: stage, start: from } = this.#wire.deps.stage;
-    let left = content;
-    for (let at = start; at < end; ) {
-      const until = Math.min(end, at + this.#wire.pieceBytesMax);
-      const counted = until === end ? left : Math.min(left, until - at);
-      copy(bytes, at, until, stage, from);
-      this.deliver(stage, from, from + until - at, counted);
-      left -= counted;
+  deliverCopy(bytes: Uint8Array, start: number, end: number, kind: ChunkKind): void {
+    for (let at = start; at < end && !this.#withhold(bytes, at, end, kind); ) {
+      const until = Math.min(end, at + this.#chunkBytesMax);
+      this.#deliverStaged(bytes, at, until, kind);
       at = until;
     }
   }
 
   /**
    * Delivers, queues or discards bytes. They must be followed by EDIT_HEADROOM spare bytes, and are not
-   * referenced afterwards. `content` is how many count for flow control.
+   * referenced afterwards.
    */
-  deliver(bytes: Uint8Array, start: number, end: number, content: number): void {
-    const vconn = this.#vconn;
-    if (!vconn.isOpen) this.#wire.consumed(content);
-    else if (vconn.tunnel === "asked" && content > 0) {
-      this.#early ??= new ChunkQueue();
-      this.#early.add(bytes, start, end, content);
-    } else if (this.#mustQueue) this.#enqueue(bytes, start, end, content);
-    else {
-      this.consumed(content);
-      vconn.handler.onData(vconn, bytes, start, end);
+  deliver(bytes: Uint8Array, start: number, end: number, kind: "text" | "content"): void {
+    if (this.#withhold(bytes, start, end, kind)) return;
+    if (kind === "content") this.consumed(end - start);
+    this.#vconn.handler.onData(this.#vconn, bytes, start, end);
+  }
+
+  /** Queues or discards bytes that the handler cannot take now. Returns false if it can. */
+  #withhold(bytes: Uint8Array, start: number, end: number, kind: ChunkKind): boolean {
+    const content = kind === "text" ? 0 : end - start;
+    if (!this.#vconn.isOpen) {
+      this.#wire.receiveWindow.consumed(content);
+      return true;
     }
+    if (this.#vconn.tunnel === "asked" && content > 0) {
+      this.#early ??= new ChunkQueue(this.#chunkBytesMax);
+      this.#early.add(bytes, start, end, kind);
+    } else if (this.#mustQueue) this.#enqueue(bytes, start, end, kind);
+    else return false;
+    this.#wire.receiveWindow.queued(content);
+    return true;
   }
 
-  #enqueue(bytes: Uint8Array, start: number, end: number, content: number): void {
-    this.#queue ??= new ChunkQueue();
-    this.#queue.add(bytes, start, end, content);
+  get #chunkBytesMax(): number {
+    return this.#wire.pieceBytesMax - CHUNK_OVERHEAD;
   }
 
-  /** Delivers the queue. If the handler pauses midway, the rest is queued again. */
+  #enqueue(bytes: Uint8Array, start: number, end: number, kind: ChunkKind): void {
+    this.#queue ??= new ChunkQueue(this.#chunkBytesMax);
+    this.#queue.add(bytes, start, end, kind);
+  }
+
+  #deliverStaged(bytes: Uint8Array, start: number, end: number, kind: ChunkKind): void {
+    const { bytes: stage, start: from } = this.#wire.deps.stage;
+    let to = kind === "chunked" ? writeChunkSize(stage, from, end - start) : from;
+    copy(bytes, start, end, stage, to);
+    to += end - start;
+    if (kind === "chunked") {
+      copy(CHUNK_END, 0, CHUNK_END.length, stage, to);
+      to += CHUNK_END.length;
+    }
+    if (kind !== "text") this.consumed(end - start);
+    this.#vconn.handler.onData(this.#vconn, stage, from, to);
+  }
+
+  /** Delivers the queue until the handler pauses. */
   #deliverQueued(): void {
     const vconn = this.#vconn;
-    if (this.#isPaused || !vconn.isOpen) return;
-    for (const { bytes, end, content } of this.#queue?.takeAll() ?? [])
-      this.deliverCopy(bytes, 0, end, content);
+    if (this.#isPaused || (this.isEmpty && !this.#isEndDue)) return;
+    while (!this.#isPaused && vconn.isOpen) {
+      const chunk = this.#queue?.shift();
+      if (chunk === undefined) break;
+      this.#deliverStaged(chunk.bytes, 0, chunk.end, chunk.kind);
+    }
+    this.settle();
     if (!this.isEmpty || !vconn.isOpen) return;
     if (this.#isEndDue && vconn.tunnel === "open") {
       this.#isEndDue = false;
@@ -189,14 +196,6 @@ export class ReceiveBuffer {
 
   /** Returns flow control credit for this many bytes. */
   consumed(bytes: number): void {
-    if (bytes === 0) return;
-    this.#wire.consumed(bytes);
-    this.#delivered += bytes;
-    const vconn = this.#vconn;
-    if (vconn.streamId === 0 || vconn.hasReceived) return;
-    if (this.#delivered < this.#wire.windows.stream / 2) return;
-    this.#wire.sendCredit(vconn.streamId, this.#delivered);
-    this.#window += this.#delivered;
-    this.#delivered = 0;
+    if (bytes > 0) this.window.consumed(bytes, this.#receivingId, this.#vconn.expectedBytes);
   }
 }

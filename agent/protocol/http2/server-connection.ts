@@ -3,9 +3,9 @@
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Http2Connection } from "./connection.ts";
 import type { DecodedHead } from "./decoded-head-cache.ts";
+import type { Windows } from "./flow-control/window-sizes.ts";
 import type { StreamError } from "./frames/field-rules.ts";
 import { CODE, PREFACE, SETTING, STREAM_ID_MAX } from "./frames/frame.ts";
-import type { Windows } from "./frames/window-sizes.ts";
 import { writeStatus } from "./from-http1.ts";
 import { FIELD_BYTES_MAX } from "./hpack/field-list.ts";
 import { ServerVirtualConnection } from "./server-virtual-connection.ts";

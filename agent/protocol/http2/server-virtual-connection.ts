@@ -52,7 +52,7 @@ export class ServerVirtualConnection extends VirtualConnection {
     if (isLast && key !== undefined) this.input.end();
     const end = writeRequest(fields, facts, framing, key, bytes, start);
     if (key === undefined) this.#cacheHead(bytes, start, end, framing, facts.contentLength, isLast);
-    this.input.deliver(bytes, start, end, 0);
+    this.input.deliver(bytes, start, end, "text");
     return undefined;
   }
 
@@ -81,7 +81,7 @@ export class ServerVirtualConnection extends VirtualConnection {
     if (known.isLast) this.receiving = "done";
     const { bytes, start } = this.wire.deps.stage;
     copy(known.text, 0, known.textLength, bytes, start);
-    this.input.deliver(bytes, start, start + known.textLength, 0);
+    this.input.deliver(bytes, start, start + known.textLength, "text");
   }
 
   /** Returns the Sec-WebSocket-Key that is sent on the client's behalf, if it requests a tunnel. */

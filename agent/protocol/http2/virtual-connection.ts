@@ -120,11 +120,15 @@ export abstract class VirtualConnection implements Stream {
   get hasReceived(): boolean {
     return this.receiving === "done";
   }
+  /** The content that has not arrived yet, or Infinity if its length was not declared. */
+  get expectedBytes(): number {
+    return this.#contentLeft;
+  }
 
   protected begin(id: number): void {
     this.streamId = id;
     this.#sendWindow = this.wire.peerWindow;
-    this.input.begin();
+    this.input.window.begin();
     this.isWaiting = false;
     this.receiving = "head";
   }
@@ -227,6 +231,7 @@ export abstract class VirtualConnection implements Stream {
     this.streamId = 0;
     this.receiving = "none";
     this.sending = "head";
+    this.input.settle();
     this.wire.forget(id, this);
   }
 
@@ -347,10 +352,10 @@ export abstract class VirtualConnection implements Stream {
     // request at once.
     if (isEnd) this.#received();
     if (isChunked) {
-      this.input.deliverChunked(bytes, start, end);
-      if (isEnd) this.input.deliverCopy(LAST_CHUNK, 0, LAST_CHUNK.length, 0);
-    } else if (isEditable && start < end) this.input.deliver(bytes, start, end, end - start);
-    else this.input.deliverCopy(bytes, start, end, end - start);
+      this.input.deliverCopy(bytes, start, end, "chunked");
+      if (isEnd) this.input.deliverCopy(LAST_CHUNK, 0, LAST_CHUNK.length, "text");
+    } else if (isEditable && start < end) this.input.deliver(bytes, start, end, "content");
+    else this.input.deliverCopy(bytes, start, end, "content");
     if (isEnd && this.framing === "tunnel") this.input.end();
     return undefined;
   }
@@ -358,7 +363,7 @@ export abstract class VirtualConnection implements Stream {
   #countContent(content: number, length: number, isEnd: boolean): StreamError | undefined {
     if (this.receiving === "head") return "data_before_head";
     if (this.receiving !== "body") return "stream_closed";
-    if (!this.input.takeWindow(length)) return "flow_control";
+    if (!this.input.window.take(length)) return "flow_control";
     this.#contentLeft -= content;
     return this.#contentLeft < 0 || (isEnd && this.#isShort) ? "content_length" : undefined;
   }
@@ -369,6 +374,7 @@ export abstract class VirtualConnection implements Stream {
 
   #received(): void {
     this.receiving = "done";
+    this.input.settle();
     this.settle();
   }
 
@@ -382,7 +388,7 @@ export abstract class VirtualConnection implements Stream {
     this.#received();
     if (this.framing !== "chunked") return undefined; // see framingOf()
     const { bytes, start } = this.wire.bufferFor(fields);
-    this.input.deliver(bytes, start, writeTrailers(fields, facts, bytes, start), 0);
+    this.input.deliver(bytes, start, writeTrailers(fields, facts, bytes, start), "text");
     return undefined;
   }
 

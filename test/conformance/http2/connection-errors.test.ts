@@ -128,6 +128,7 @@ describe("connection errors specific to the client or server role", () => {
     const hop = new ServerHop({ response: false });
     hop.mesh.fabric.silent.add("10.0.0.2:8080"); // the upstream is unresponsive, so the data stays buffered
     const { client } = hop;
+    hop.host.plane.deps.http2.budget.charge("another peer", 1 << 30); // the window cannot grow
     // Each stream keeps to its own window.
     for (let id = 1; id < 100 && !client.isClosed; id += 2) {
       client.headers(id, POST_FIELDS, false);

@@ -8,8 +8,8 @@ import type {
   Stream,
   StreamHandler,
 } from "../../../base/net/net.ts";
+import { TUNNEL_WINDOWS } from "../flow-control/window-sizes.ts";
 import { SETTING } from "../frames/frame.ts";
-import { TUNNEL_WINDOWS } from "../frames/window-sizes.ts";
 import type { Http2Deps } from "../thread-state.ts";
 import { ClientPool } from "./client-pool.ts";
 import { DialledTunnel } from "./hbone-client.ts";

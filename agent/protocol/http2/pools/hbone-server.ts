@@ -2,9 +2,9 @@
 // 8.5).
 import { readLatin1 } from "../../../base/bytes.ts";
 import type { Stream } from "../../../base/net/net.ts";
+import { TUNNEL_WINDOWS } from "../flow-control/window-sizes.ts";
 import { readRequestFields } from "../frames/field-rules.ts";
 import { CODE, SETTING } from "../frames/frame.ts";
-import { TUNNEL_WINDOWS } from "../frames/window-sizes.ts";
 import type { FieldList } from "../hpack/field-list.ts";
 import { ServerConnection, type ServerEvents, STREAMS_MAX } from "../server-connection.ts";
 import type { Http2Deps } from "../thread-state.ts";

@@ -1,0 +1,137 @@
+// Tests the receive windows of HTTP/2 and HBONE over a long link, in virtual time.
+import { expect, test } from "bun:test";
+import fc from "fast-check";
+import { TestWindowBudget } from "../../../../test/support/base/window-budget.ts";
+import {
+  BYTES_PER_MS,
+  Http2Link,
+  RTT_MS,
+  type StreamEnd,
+} from "../../../../test/support/http/http2-link.ts";
+import { ChunkQueue } from "../chunk-queue.ts";
+import { WINDOWS } from "./window-sizes.ts";
+
+const MB = 1_000_000;
+const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+const response = (bytes: number) => `HTTP/1.1 200 \r\ncontent-length: ${bytes}\r\n\r\n`;
+
+/** Each function starts a transfer, and returns its receiver. */
+function download(link: Http2Link, bytes: number, head = response(bytes)): StreamEnd {
+  const { client, server } = link.open(head && GET);
+  server.send(head, bytes);
+  return client;
+}
+function upload(
+  link: Http2Link,
+  bytes: number,
+  head = `PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: ${bytes}\r\n\r\n`,
+): StreamEnd {
+  const { client, server } = link.open(head);
+  client.send("", bytes);
+  return server;
+}
+
+/** Returns the milliseconds until the receiver has this many bytes. */
+function receive({ clock }: Http2Link, receiver: StreamEnd, bytes: number): number {
+  const startedMs = clock.nowMs();
+  clock.until(() => receiver.receivedBytes >= bytes);
+  return clock.nowMs() - startedMs;
+}
+
+for (const protocol of ["HTTP/2", "HBONE"] as const)
+  for (const start of [download, upload])
+    test(`an ${protocol} ${start.name} fills a long link within four round trips`, () => {
+      const link = new Http2Link(protocol);
+      const receiver = start(link, 20 * MB, protocol === "HBONE" ? "" : undefined);
+      expect(receive(link, receiver, 20 * MB)).toBeLessThan((20 * MB) / BYTES_PER_MS + 4 * RTT_MS);
+      link.cut();
+      expect(link.budget.used).toBe(0);
+    });
+
+test("a later stream starts with the window that its connection has measured", () => {
+  const link = new Http2Link("HTTP/2");
+  receive(link, upload(link, 5 * MB), 5 * MB);
+  expect(receive(link, upload(link, 2 * MB), 2 * MB)).toBeLessThan(3 * RTT_MS);
+});
+
+test("a transfer of a declared length returns its budget while the connection stays open", () => {
+  const link = new Http2Link("HTTP/2");
+  const receiver = upload(link, 20 * MB);
+  receive(link, receiver, 10 * MB);
+  expect(link.budget.used).toBeGreaterThan(2 * MB);
+  receive(link, receiver, 20 * MB);
+  expect(link.budget.used).toBe(0);
+});
+
+test("a stream that slows down returns its budget", () => {
+  const link = new Http2Link("HBONE");
+  const { client, server } = link.open("");
+  client.send("", 10 * MB);
+  receive(link, server, 10 * MB);
+  expect(link.budget.used).toBeGreaterThan(2 * MB);
+  for (let i = 0; i < 200; i++) {
+    client.send("", MB / 10);
+    link.clock.pass(100);
+  }
+  expect(link.budget.used).toBe(0);
+});
+
+test("a stalled stream that has used the whole budget blocks no other, and loses no data", () => {
+  const link = new Http2Link("HTTP/2", new TestWindowBudget({ peerBytesMax: 2 * MB }));
+  const stalled = download(link, 20 * MB);
+  receive(link, stalled, 5 * MB);
+  stalled.stream?.pause();
+  link.clock.pass(1_000);
+  expect(link.budget.used).toBe(2 * MB);
+  receive(link, download(link, 3 * MB), 3 * MB);
+  stalled.stream?.resume();
+  link.clock.pass(5_000);
+  expect(stalled.receivedBytes).toBe(response(20 * MB).length + 20 * MB);
+});
+
+test("a hundred stalled streams block no other", () => {
+  const link = new Http2Link("HTTP/2");
+  for (let i = 0; i < 100; i++) upload(link, MB).stream?.pause();
+  expect(receive(link, upload(link, 3 * MB), 3 * MB)).toBeLessThan(20 * RTT_MS);
+});
+
+test("buffered bytes stay within the budget, which returns whole, however streams stall and end", () => {
+  const step = fc.tuple(fc.constantFrom("open", "pause", "pause", "resume"), fc.nat(), fc.nat(150));
+  const property = fc.property(fc.array(step, { minLength: 12 }), (steps) => {
+    const link = new Http2Link("HTTP/2", new TestWindowBudget({ peerBytesMax: MB }));
+    const ends = [upload(link, 6 * MB)];
+    for (const [action, which, ms] of steps) {
+      if (action === "open") ends.push(upload(link, 3 * MB));
+      else ends[which % ends.length]?.stream?.[action]();
+      link.clock.pass(ms);
+      const unread = ends.reduce((left, end) => left - end.receivedBytes, link.sentBytes);
+      const framingBytes = link.sentBytes / 500;
+      expect(unread - framingBytes).toBeLessThan(WINDOWS.connection + link.budget.used);
+    }
+    link.cut();
+    for (const [i, { stream }] of ends.entries()) stream?.[i % 2 === 0 ? "resume" : "reset"]();
+    link.clock.pass(1);
+    expect(link.budget.used).toBe(0);
+  });
+  fc.assert(property, { numRuns: 20 });
+});
+
+test("data that outlives its connection stays in the budget until it is read", () => {
+  const link = new Http2Link("HTTP/2");
+  const receiver = download(link, 20 * MB);
+  receive(link, receiver, 8 * MB);
+  receiver.stream?.pause();
+  link.clock.pass(1_000);
+  link.cut();
+  expect(link.budget.used).toBeGreaterThan(2 * MB);
+  receiver.stream?.resume();
+  link.clock.pass(1);
+  expect(link.budget.used).toBe(0);
+});
+
+test("queued content takes no more memory than its size, whatever the sizes of its frames", () => {
+  const [queue, bytes] = [new ChunkQueue(16_384), new Uint8Array(4_096)];
+  for (let i = 0; i < 200; i++) queue.add(bytes, 0, i % 2 === 0 ? 1 : 4_096, "chunked");
+  const allocated = queue.takeAll().reduce((sum, chunk) => sum + chunk.bytes.length, 0);
+  expect(allocated).toBeLessThan(101 * 4_097);
+});

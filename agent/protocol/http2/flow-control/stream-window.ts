@@ -1,0 +1,76 @@
+// The receive window of a virtual connection's current stream (RFC 9113 5.2, ADR 121). It follows
+// the bandwidth-delay product: it grows by extra credit, and shrinks by withheld credit. The
+// connection's window covers all growth, so a stream that stalls blocks no other.
+import { BdpEstimator } from "../../../base/net/bdp-estimator.ts";
+import type { ConnectionWindow } from "./connection-window.ts";
+
+export class StreamWindow {
+  readonly #connection: ConnectionWindow;
+  #creditBytes = 0;
+  /** The size beyond the initial one. */
+  #growthBytes = 0;
+  /** Consumed bytes whose credit has not been returned yet. */
+  #consumedBytes = 0;
+  /** Created at the first WINDOW_UPDATE, which most streams never need. */
+  #estimator: BdpEstimator | undefined;
+
+  constructor(connection: ConnectionWindow) {
+    this.#connection = connection;
+  }
+
+  /** Starts a new stream. */
+  begin(): void {
+    this.release();
+    this.#creditBytes = this.#connection.initial.stream;
+    this.#consumedBytes = 0;
+    this.#estimator = undefined;
+  }
+
+  /** Returns the growth to the connection, once the stream receives and buffers nothing more. */
+  release(): void {
+    if (this.#growthBytes > 0) this.#connection.resizeStream(-this.#growthBytes);
+    this.#growthBytes = 0;
+  }
+
+  /** Ends a stream whose buffered bytes are dropped. The peer gets no credit for its growth. */
+  discard(bufferedBytes: number): void {
+    this.release();
+    this.#connection.consumed(bufferedBytes);
+  }
+
+  /** Counts a DATA frame. Returns false if it exceeds the peer's credit. */
+  take(bytes: number): boolean {
+    this.#creditBytes -= bytes;
+    return this.#creditBytes >= 0;
+  }
+
+  /**
+   * Records delivered bytes. `id` is 0 if the stream needs no more credit. `expectedBytes` is the
+   * content that has not arrived yet, or Infinity.
+   */
+  consumed(bytes: number, id: number, expectedBytes: number): void {
+    const hasGrown = this.#growthBytes > 0;
+    this.#connection.consumed(bytes, !hasGrown);
+    this.#consumedBytes += bytes;
+    const { stream, connection } = this.#connection.initial;
+    const dueBytes = Math.max(stream >> 1, Math.min(this.#growthBytes >> 3, connection >> 2));
+    if (id !== 0 && this.#consumedBytes >= dueBytes) this.#update(id, expectedBytes);
+  }
+
+  #update(id: number, expectedBytes: number): void {
+    const connection = this.#connection;
+    const { deps, initial } = connection;
+    const consumed = this.#consumedBytes;
+    this.#consumedBytes = 0;
+    this.#estimator ??= new BdpEstimator(deps.now(), connection.streamEstimateBytes);
+    const estimate = this.#estimator.onRead(consumed, deps.now(), connection.rttMs);
+    connection.streamEstimateBytes = estimate;
+    // Credit beyond the end of the content would stay reserved after the stream.
+    const useful = expectedBytes + initial.stream - this.#creditBytes - consumed;
+    const wanted = Math.min(estimate - initial.stream - this.#growthBytes, useful);
+    const change = connection.resizeStream(Math.max(wanted, -consumed, -this.#growthBytes));
+    this.#growthBytes += change;
+    this.#creditBytes += consumed + change;
+    if (consumed + change > 0) deps.sendCredit(id, consumed + change);
+  }
+}
