@@ -82,6 +82,8 @@ export interface Stream {
    * life.
    */
   tolerateLoss?(onSilence: (sinceMs: number) => void): void;
+  /** On a TLS connection: write() blocks while the kernel has this many unsent bytes. */
+  limitUnsent?(bytes: number): void;
   /**
    * On a stream accepted from an agent: like reset(), and reports that no byte has reached the app.
    * That agent may then try another endpoint (ADR 99).
@@ -315,6 +317,8 @@ export interface MeshTarget {
    * directly.
    */
   readonly crossNetwork?: CrossNetworkHost | undefined;
+  /** The id of a bulk transfer that shares its connection with no other stream. */
+  readonly dedicatedTo?: string | undefined;
 }
 export interface CrossNetworkHost {
   readonly host: string;

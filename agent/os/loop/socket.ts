@@ -62,20 +62,20 @@ export function setNoDelay(loop: Loop, fd: number): void {
 }
 
 /**
- * Sets TCP keepalive to detect a dead peer on an idle connection within about 3 s. For busy
- * connections see agent/os/tls/dead-peer.ts.
+ * Sets TCP keepalive to detect a dead peer on an idle connection within about 5 s. With only two
+ * probes, 1 % of packet loss would end a healthy connection within an hour. For busy connections
+ * see agent/os/tls/dead-peer.ts.
  */
 export function setLiveness(loop: Loop, fd: number): void {
   setOption(loop, fd, SOL_SOCKET, SO_KEEPALIVE, 1);
   setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, 1);
   setOption(loop, fd, SOL_TCP, TCP_KEEPINTVL, 1);
-  setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, 2);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, 4);
 }
 
 /**
- * Replaces setLiveness() on a connection that no client can retry, and of which a host has
- * thousands. Probes every second would overflow the kernel's receive queue, and two lost probes
- * would end a healthy connection. This survives 20 s of loss, and detects a dead peer within 40 s.
+ * Replaces setLiveness() on a connection that carries TCP streams, which no client can retry. It
+ * survives 20 s of loss, and detects a dead peer within 40 s.
  */
 export function setTolerantLiveness(loop: Loop, fd: number): void {
   // Connections that were opened together probe at different times.

@@ -93,6 +93,7 @@ export const TCP_KEEPCNT = 6;
 export const TCP_INFO = 11;
 export const TCP_QUICKACK = 12;
 export const TCP_USER_TIMEOUT = 18;
+export const TCP_NOTSENT_LOWAT = 25;
 
 export const CLOCK_REALTIME = 0;
 export const CLOCK_MONOTONIC = 1;

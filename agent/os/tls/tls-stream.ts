@@ -17,7 +17,14 @@ import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { TlsFacts, TlsParameters } from "../../base/net/tls-settings.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
 import { unackedBytes } from "../loop/shared-socket.ts";
-import { localEnd, localEndText, setLiveness, setTolerantLiveness } from "../loop/socket.ts";
+import {
+  localEnd,
+  localEndText,
+  setLiveness,
+  setOption,
+  setTolerantLiveness,
+} from "../loop/socket.ts";
+import { SOL_TCP, TCP_NOTSENT_LOWAT } from "../sys/libc.ts";
 import { releaseChunk } from "../sys/memory.ts";
 import { certificateFacts } from "./client-certificate.ts";
 import { leaveToKernel, PeerWatch, type Watched } from "./dead-peer.ts";
@@ -307,6 +314,10 @@ export class TlsStream implements Stream, Watched {
   tolerateLoss(onSilence: (sinceMs: number) => void): void {
     this.#onSilence = onSilence;
     if (this.isOpen && this.#socket !== undefined) setTolerantLiveness(this.#loop, this.#socket.fd);
+  }
+  limitUnsent(bytes: number): void {
+    if (this.isOpen && this.#socket !== undefined)
+      setOption(this.#loop, this.#socket.fd, SOL_TCP, TCP_NOTSENT_LOWAT, bytes);
   }
   onPeerSilent(sinceMs: number): void {
     if (this.#onSilence === undefined) this.fail("ETIMEDOUT");

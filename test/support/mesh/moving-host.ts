@@ -50,7 +50,8 @@ class AgentProcess {
       },
     );
     const process = this.#deps();
-    this.threads = [0, 1].map(
+    this.threads = Array.from(
+      { length: host.threadCount },
       () => new Host(fabric, address, { ...options, slots, process }, bugs),
     );
     for (const { plane } of this.threads) plane.swap(host.snapshot);
@@ -98,7 +99,7 @@ class AgentProcess {
   }
 
   get anyThread(): Host {
-    return this.threads[this.#host.fabric.random.unit() < 0.5 ? 0 : 1] as Host;
+    return this.threads[Math.floor(this.#host.fabric.random.unit() * this.threads.length)] as Host;
   }
   get isDrained(): boolean {
     return this.threads.every(
@@ -148,6 +149,7 @@ export class MovingHost {
   readonly processes: AgentProcess[] = [];
   snapshot: Snapshot;
   isManaged = true;
+  threadCount = 2;
   parkedMax = 1_000;
   resumed = 0;
   #current: AgentProcess | undefined;

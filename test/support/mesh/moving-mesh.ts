@@ -38,6 +38,8 @@ export const SWITCHED = "HTTP/1.1 101 X\r\nconnection: upgrade\r\nupgrade: webso
 
 export interface MovingMeshOptions extends FixtureOptions {
   readonly protocol?: "tcp" | "http";
+  /** Data threads of each agent. Default 2. */
+  readonly threads?: number;
   readonly isManaged?: boolean;
   readonly network?: Partial<MemoryNetworkConfig>;
 }
@@ -50,7 +52,12 @@ export class MovingMesh {
   readonly #protocol: "tcp" | "http";
   readonly #accepted: TextEnd[] = [];
 
-  constructor({ protocol = "tcp", isManaged = true, ...given }: MovingMeshOptions = {}) {
+  constructor({
+    protocol = "tcp",
+    isManaged = true,
+    threads = 2,
+    ...given
+  }: MovingMeshOptions = {}) {
     const random = new SeededRandom(given.seed ?? 1);
     const options = { sharesConnections: true, ...given };
     this.#protocol = protocol;
@@ -61,6 +68,7 @@ export class MovingMesh {
     this.called = new MovingHost(this.fabric, this.calledWith({}), options);
     for (const host of this.hosts) {
       host.isManaged = isManaged;
+      host.threadCount = threads;
       host.start();
     }
     for (const [address, port] of [

@@ -63,6 +63,14 @@ export class MuxDialler {
     return session;
   }
 
+  /** Opens a session for TCP streams. `onOpen` is not called if that fails. */
+  preconnect(target: MeshTarget, onOpen: () => void): void {
+    const session = this.#dialSession(this.#groupFor(target, true), () => {
+      // In TLS 1.3 a client finishes first. Only a reply shows that the peer has accepted it.
+      session.ping.whenReplied(onOpen);
+    });
+  }
+
   /**
    * Retires the sessions of identities whose certificates were renewed. A busy session stays in use
    * until its replacement is open or has failed.
@@ -70,8 +78,9 @@ export class MuxDialler {
   renewed(identities: ReadonlySet<string>): void {
     for (const group of [...this.#groups.values()]) {
       if (!identities.has(group.target.as)) continue;
+      const isDedicated = group.target.dedicatedTo !== undefined;
       for (const old of [...group.sessions]) {
-        if (old.streamCount === 0 || old.isConnecting) old.retire();
+        if (old.streamCount === 0 || old.isConnecting || isDedicated) old.retire();
         else this.#dialSession(group, () => old.retire());
       }
     }
@@ -81,7 +90,7 @@ export class MuxDialler {
   #groupFor(target: MeshTarget, isTcp: boolean): Group {
     const { as, address, port, serverName, peers } = target;
     const source = this.#deps.boundSource(target);
-    const key = `${isTcp} ${source} ${as} ${address} ${port} ${serverName} ${peers.join(" ")}`;
+    const key = `${target.dedicatedTo ?? isTcp} ${source} ${as} ${address} ${port} ${serverName} ${peers.join(" ")}`;
     for (const old of this.#groups.get(key)?.sessions.filter((one) => one.isExpiring) ?? [])
       old.retire();
     let group = this.#groups.get(key);
@@ -145,7 +154,8 @@ export class MuxDialler {
 
   #onEmpty(session: MuxSession): void {
     if (session.isConnecting) session.reset();
-    else if (session.retirement === "none") this.#setTimeout(session, IDLE_MS);
+    else if (session.retirement === "none")
+      this.#setTimeout(session, session.target?.dedicatedTo === undefined ? IDLE_MS : AHEAD_MS);
     else {
       this.#setTimeout(session, CLOSE_MS);
       session.close();

@@ -2,7 +2,9 @@
 // streams share a TLS record, a packet and a system call.
 //
 // While the connection is blocked, bulk data yields: streams with large writes wait and are served
-// round robin, and small writes still join the output.
+// round robin, and small writes still join the output. They cannot overtake bytes in the kernel, so
+// that queue is limited, and shortened further while small writes wait on a slow link.
+import type { Clock } from "../../../base/clock.ts";
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import type { Stream } from "../../../base/net/net.ts";
 import { NO_BYTES } from "../../../base/net/relay-state.ts";
@@ -24,24 +26,41 @@ const DATA_BYTES_MAX = 98_304;
 /** The limit with control frames. Only a peer that provokes them without reading reaches it. */
 const OUT_BYTES_MAX = 262_144;
 
-export interface BlockedWriter {
+/** The limit of the kernel's unsent bytes. */
+const UNSENT_BYTES = 131_072;
+/** A connection that stays blocked for this long is slower than the thread. */
+const SLOW_MS = 2;
+/** That limit and the size of frames, for YIELD_MS after a small write has met a slow connection. */
+const YIELD_BYTES = 8_192;
+const YIELD_MS = 5_000;
+
+export interface WritingStream {
+  readonly id: number;
   writable(): void;
+  /** Another stream has had to wait for this one's bulk data. */
+  onDelayedOther(): void;
 }
 
 export interface FrameWriterDeps {
+  readonly clock: Pick<Clock, "nowMs">;
   soon(task: () => void): void;
   /** The peer must be disconnected. Never called during a call from a stream's owner. */
   onOverflow(): void;
 }
 
 export class FrameWriter {
-  /** Undefined before the connection has opened, and after it has closed. */
-  connection: Stream | undefined;
   /** True while the connection accepts no more bytes. */
   isBlocked = false;
   /** In the order of their turns. */
-  readonly waiting = new Set<BlockedWriter>();
+  readonly waiting = new Set<WritingStream>();
   readonly #deps: FrameWriterDeps;
+  /** Undefined before the connection has opened, and after it has closed. */
+  #connection: Stream | undefined;
+  #blockedMs = 0;
+  /** The stream whose large write has blocked the connection. */
+  #blockedBy: WritingStream | undefined;
+  #frameBytes = PAYLOAD_BYTES_MAX;
+  #yieldUntilMs = 0;
   #out: Uint8Array = NO_BYTES;
   #start = 0;
   #end = 0;
@@ -55,33 +74,56 @@ export class FrameWriter {
     this.#deps = deps;
   }
 
+  open(connection: Stream): void {
+    this.#connection = connection;
+    connection.limitUnsent?.(UNSENT_BYTES);
+  }
+
   get hasUnsent(): boolean {
     return this.#end > 0;
   }
 
-  /**
-   * Returns how many of bytes[start..end) were accepted. If not all, add the stream to `waiting`.
-   */
-  writeData(stream: number, bytes: Uint8Array, start: number, end: number): number {
+  /** Returns how many of bytes[start..end) were accepted. If not all, writable() follows. */
+  writeData(stream: WritingStream, bytes: Uint8Array, start: number, end: number): number {
+    if (this.isBlocked) this.#onBlockedWrite(stream, end - start);
+    else if (this.#frameBytes === YIELD_BYTES && this.#deps.clock.nowMs() > this.#yieldUntilMs)
+      this.#setQueue(PAYLOAD_BYTES_MAX, UNSENT_BYTES);
     let at = start;
     while (at < end && this.#accepts(end - at)) {
-      const length = Math.min(end - at, PAYLOAD_BYTES_MAX);
-      const to = this.#append(FRAME.data, stream, length); // this may replace #out
+      const length = Math.min(end - at, this.#frameBytes);
+      const to = this.#append(FRAME.data, stream.id, length); // this may replace #out
       copyBytes(bytes, at, at + length, this.#out, to);
       at += length;
-      if (this.#end >= FLUSH_BYTES && !this.isBlocked) this.#flush();
+      if (this.isBlocked || this.#end < Math.min(FLUSH_BYTES, this.#frameBytes)) continue;
+      if (length > SMALL_WRITE_BYTES) this.#blockedBy = stream;
+      this.#flush();
     }
+    if (at < end) this.waiting.add(stream);
     return at - start;
   }
 
+  #onBlockedWrite(stream: WritingStream, bytes: number): void {
+    if (this.#blockedBy === undefined || this.#blockedBy === stream) return;
+    this.#blockedBy.onDelayedOther();
+    const nowMs = this.#deps.clock.nowMs();
+    if (bytes > SMALL_WRITE_BYTES || nowMs - this.#blockedMs < SLOW_MS) return;
+    this.#yieldUntilMs = nowMs + YIELD_MS;
+    if (this.#frameBytes !== YIELD_BYTES) this.#setQueue(YIELD_BYTES, YIELD_BYTES);
+  }
+
+  #setQueue(frameBytes: number, unsentBytes: number): void {
+    this.#frameBytes = frameBytes;
+    this.#connection?.limitUnsent?.(unsentBytes);
+  }
+
   #accepts(bytes: number): boolean {
-    if (this.connection === undefined) return false;
+    if (this.#connection === undefined) return false;
     return !this.isBlocked || (bytes <= SMALL_WRITE_BYTES && this.#end < DATA_BYTES_MAX);
   }
 
   /** A number is sent as a word. */
   writeControl(kind: FrameKind, stream: number, payload: Uint8Array | number = NO_BYTES): void {
-    if (this.connection === undefined) return;
+    if (this.#connection === undefined) return;
     const isWord = typeof payload === "number";
     const at = this.#append(kind, stream, isWord ? WORD_BYTES : payload.length);
     if (isWord) writeWord(this.#out, at, payload);
@@ -95,7 +137,7 @@ export class FrameWriter {
   proceed(): void {
     this.#flush();
     for (const stream of this.waiting) {
-      if (this.isBlocked || this.connection === undefined) return;
+      if (this.isBlocked || this.#connection === undefined) return;
       this.waiting.delete(stream);
       stream.writable();
     }
@@ -108,7 +150,7 @@ export class FrameWriter {
 
   /** Discards the output. Later frames are ignored. */
   close(): void {
-    this.connection = undefined;
+    this.#connection = undefined;
     this.#start = 0;
     this.#end = 0;
     this.releaseMemory();
@@ -135,10 +177,14 @@ export class FrameWriter {
   }
 
   #flush(): void {
-    if (this.connection === undefined || this.#end === 0) return;
-    this.#start += this.connection.write(this.#out, this.#start, this.#end);
+    if (this.#connection === undefined || this.#end === 0) return;
+    this.#start += this.#connection.write(this.#out, this.#start, this.#end);
     this.isBlocked = this.#start < this.#end;
-    if (this.isBlocked) return;
+    if (this.isBlocked) {
+      this.#blockedMs = this.#deps.clock.nowMs();
+      return;
+    }
+    this.#blockedBy = undefined;
     this.#start = 0;
     this.#end = 0;
   }

@@ -41,15 +41,17 @@ export const FRAME = {
   resume: 16,
   /** The reply to `resume` if no such stream waits. */
   unknown: 17,
+  /** The stream delays others. Please pause it, and resume it in a session of its own. */
+  isolate: 18,
 
   /** Payload: SECRET_BYTES random bytes, with which the session's streams can be resumed. */
-  secret: 18,
+  secret: 19,
   /** Open no more streams in this session. No `open` follows the reply, which is `retired`. */
-  retire: 19,
-  retired: 20,
+  retire: 20,
+  retired: 21,
   /** One at a time. The peer replies at once. */
-  sessionPing: 21,
-  sessionPong: 22,
+  sessionPing: 22,
+  sessionPong: 23,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 
@@ -96,6 +98,7 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.decline]: { from: "acceptor" },
   [FRAME.resume]: { bytes: RESUME_BYTES, from: "dialler" },
   [FRAME.unknown]: { from: "acceptor" },
+  [FRAME.isolate]: { from: "acceptor" },
   [FRAME.secret]: { bytes: SECRET_BYTES, from: "dialler", isOfSession: true },
   [FRAME.retire]: { from: "acceptor", isOfSession: true },
   [FRAME.retired]: { from: "dialler", isOfSession: true },

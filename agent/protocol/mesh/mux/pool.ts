@@ -30,7 +30,7 @@ export interface MuxPoolConfig extends Pick<MuxSessionDeps, "alpns"> {
   readonly acceptedMax?: number;
 }
 
-type OwnDeps = "alpns" | "freeBlocks" | "progress" | "dialResume";
+type OwnDeps = "alpns" | "freeBlocks" | "progress" | "dialResume" | "preconnect";
 
 export interface MuxPoolDeps extends MuxDiallerDeps, Omit<MuxSessionDeps, OwnDeps> {
   /** Resets and counts an accepted connection whose host has too many. */
@@ -73,6 +73,7 @@ export class MuxPool implements Network {
       alpns,
       freeBlocks: [],
       progress: new Map(),
+      preconnect: (target, onOpen) => this.#dialler.preconnect(target, onOpen),
       dialResume: (target, resume, handler) => this.#open("tcp", target, handler, resume),
     };
     this.#dialler = new MuxDialler(sessionAlpn, this.#deps);

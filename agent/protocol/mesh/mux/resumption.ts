@@ -8,6 +8,8 @@
 // The dialling end resumes in place. The accepting end parks its relay, because the new session may
 // belong to any thread. After its `accept` it is `confirming`, and sends no data until the peer has
 // confirmed. An attempt that fails therefore changes no offset.
+//
+// A bulk transfer that delays other streams moves to a session of its own in the same way.
 import { assert } from "../../../base/assert.ts";
 import type { MeshPeer, MeshTarget, Stream } from "../../../base/net/net.ts";
 import {
@@ -25,6 +27,8 @@ import { Redial, type RedialDeps, type RedialFailure } from "./redial.ts";
 export interface ResumptionDeps<Request extends Stream> extends RedialDeps<Request> {
   /** Runs the task after the current events, before the thread sleeps. */
   soon(task: () => void): void;
+  /** Opens a session for TCP streams. `onOpen` is not called if that fails. */
+  preconnect(target: MeshTarget, onOpen: () => void): void;
   onResumed(): void;
   onNotResumed(reason: RedialFailure): void;
 }
@@ -55,6 +59,9 @@ interface ResumableStream<Request extends Stream> {
 
 /** After a `decline`, up to this many calls of prepareMove() are skipped before the next `pause`. */
 const SKIPS_MAX = 64;
+/** A stream is isolated after it has sent this much, and has then delayed this many writes. */
+const BULK_BYTES = 1 << 20;
+const DELAYS_MAX = 4;
 
 export class Resumption<Request extends Stream> implements Movable {
   readonly #stream: ResumableStream<Request>;
@@ -73,6 +80,7 @@ export class Resumption<Request extends Stream> implements Movable {
   #isLeaving = false;
   #declines = 0;
   #skips = 0;
+  #delays = 0;
 
   constructor(stream: ResumableStream<Request>, target: MeshTarget | undefined) {
     this.#stream = stream;
@@ -125,10 +133,7 @@ export class Resumption<Request extends Stream> implements Movable {
   prepareMove(): boolean {
     const stream = this.#stream;
     this.#isLeaving = true;
-    if (stream.isAttached && this.#state === "flowing" && this.#skips-- <= 0) {
-      stream.sendFrame(FRAME.pause);
-      this.#suspend("pausing");
-    }
+    if (this.#skips-- <= 0) this.#pause();
     return !stream.isAttached;
   }
 
@@ -157,6 +162,7 @@ export class Resumption<Request extends Stream> implements Movable {
   /** Returns false on a protocol error. */
   onFrame(kind: FrameKind): boolean {
     if (kind === FRAME.checkpointed) this.#isPeerCheckpointed = true;
+    else if (kind === FRAME.isolate) this.#isolate();
     else if (kind === FRAME.pause) this.#onPeerPause();
     else if (kind === FRAME.accept && this.#state === "confirming") this.#flow();
     else if (kind === FRAME.decline && this.#state === "pausing") {
@@ -164,6 +170,13 @@ export class Resumption<Request extends Stream> implements Movable {
       this.#flow();
     } else return false;
     return true;
+  }
+
+  onDelayedOther(): void {
+    const stream = this.#stream;
+    if (stream.sent < BULK_BYTES || ++this.#delays !== DELAYS_MAX) return;
+    if (this.#target === undefined) stream.sendFrame(FRAME.isolate);
+    else stream.deps.soon(() => this.#isolate());
   }
 
   /** Returns true if the peer has only given up an attempt to resume. */
@@ -193,6 +206,20 @@ export class Resumption<Request extends Stream> implements Movable {
   cancel(): void {
     this.#redial?.cancel();
     this.#redial = undefined;
+  }
+
+  /** The stream flows on until its new session is open, so a failed dial costs it nothing. */
+  #isolate(): void {
+    const { deps, resumeId, isAttached } = this.#stream;
+    if (this.#target === undefined || this.#target.dedicatedTo !== undefined || !isAttached) return;
+    this.#target = { ...this.#target, dedicatedTo: resumeId };
+    deps.preconnect(this.#target, () => this.#pause());
+  }
+
+  #pause(): void {
+    if (!this.#stream.isAttached || this.#state !== "flowing") return;
+    this.#stream.sendFrame(FRAME.pause);
+    this.#suspend("pausing");
   }
 
   #onPeerPause(): void {

@@ -20,6 +20,7 @@ export class SessionPing {
   /** `pinged`: the outstanding ping follows all frames that need a confirmation. */
   #delivery: "confirmed" | "unconfirmed" | "pinged" = "confirmed";
   #isConfirming = false;
+  #onReply: (() => void) | undefined;
 
   constructor(clock: Pick<Clock, "nowMs">, sendPing: () => void) {
     this.#clock = clock;
@@ -38,6 +39,12 @@ export class SessionPing {
   /** Takes a sample, unless the last one is recent. */
   measure(): void {
     if (this.#clock.nowMs() - this.#sampledMs >= SAMPLE_EVERY_MS) this.#ping();
+  }
+
+  /** Calls `run` at the next pong, if one arrives. */
+  whenReplied(run: () => void): void {
+    this.#onReply = run;
+    this.#ping();
   }
 
   /** Marks the frames so far as ones that must not be lost. */
@@ -62,6 +69,8 @@ export class SessionPing {
     this.#sentMs = undefined;
     if (this.#delivery === "pinged") this.#delivery = "confirmed";
     else if (this.#isConfirming) this.startConfirming();
+    this.#onReply?.();
+    this.#onReply = undefined;
     return true;
   }
 

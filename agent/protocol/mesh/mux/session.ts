@@ -83,7 +83,11 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.#events = events;
     this.target = target;
     this.#reader = new FrameReader(target === undefined ? "dialler" : "acceptor", this);
-    this.writer = new FrameWriter({ soon: deps.soon, onOverflow: () => this.reset() });
+    this.writer = new FrameWriter({
+      clock: deps.clock,
+      soon: deps.soon,
+      onOverflow: () => this.reset(),
+    });
     this.ping = new SessionPing(deps.clock, () => this.writer.writeControl(FRAME.sessionPing, 0));
   }
 
@@ -218,7 +222,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     if (this.#state !== "connecting") return;
     this.#state = "open";
     this.connection = connection;
-    this.writer.connection = connection;
+    this.writer.open(connection);
     connection.handler = this;
     if (this.target === undefined) return;
     this.secret = this.#deps.randomBytes(SECRET_BYTES);

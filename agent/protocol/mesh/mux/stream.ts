@@ -133,11 +133,10 @@ export class MuxStream implements Stream {
       return 0;
     const { writer } = this.#session as ParentSession;
     const allowed = Math.min(end - start, this.#sendCredit);
-    const written = writer.writeData(this.id, bytes, start, start + allowed);
+    const written = writer.writeData(this, bytes, start, start + allowed);
     this.#sendCredit -= written;
     this.sent += written;
     this.writtenMs = this.deps.clock.nowMs();
-    if (written < allowed) writer.waiting.add(this);
     return written;
   }
 
@@ -288,6 +287,10 @@ export class MuxStream implements Stream {
 
   writable(): void {
     if (this.#state === "open" && this.#sendCredit > 0) this.handler.onWritable(this);
+  }
+
+  onDelayedOther(): void {
+    if (this.isOpaque) this.resumption.onDelayedOther();
   }
 
   /** True if the peer may send a data frame of this length. */
