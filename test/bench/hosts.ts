@@ -3,8 +3,11 @@
 // not distort its figures.
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { closeSync, mkdirSync, openSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { removeNamespace } from "../support/hosts/hosts.ts";
+import { type Impairment, impairLink } from "../support/hosts/impaired-link.ts";
 
-export const DIRECTORY = "/tmp/im-bench";
+export const DIRECTORY = `${tmpdir()}/im-bench`;
 /**
  * Copies with cp(1), because a file that this process wrote itself was still busy (ETXTBSY) when
  * executed at once.
@@ -62,6 +65,14 @@ export function addSite({ a, b }: Site): void {
   execFileSync("sh", ["-ec", sh]);
 }
 
+/** Adds delay and loss between the hosts of a site. The link's process runs on the clients' core. */
+export async function impair({ a, b }: Site, impairment: Impairment): Promise<void> {
+  const endOf = (host: string) => ({ namespace: namespaceOf(host), address: addressOf(host) });
+  const link = await impairLink(DIRECTORY, [endOf(a), endOf(b)], impairment);
+  children.push(link);
+  pin(link.pid ?? 0, LOAD_CORE);
+}
+
 /** Adds extra host number `at`, connected to b. Returns its name. */
 export function addHost(at: number): string {
   if (at >= EXTRA_MAX) throw new Error(`at most ${EXTRA_MAX} more hosts`);
@@ -87,14 +98,9 @@ function namespaces(): string[] {
 export function down(): void {
   for (const child of children.splice(0)) child.kill("SIGKILL");
   for (const name of namespaces()) {
-    try {
-      for (const pid of processesOf(name.slice(PREFIX.length))) process.kill(pid, "SIGKILL");
-      execFileSync("ip", ["netns", "del", name], { stdio: "ignore" });
-    } catch {
-      // The process or namespace is already gone.
-    }
+    removeNamespace(name);
   }
-  rmSync(DIRECTORY, { recursive: true, force: true });
+  rmSync(DIRECTORY, { recursive: true, force: true, maxRetries: 5 });
 }
 
 export interface Start {
@@ -154,6 +160,9 @@ export const pin = (pid: number, core: number | string): void => {
   execFileSync("taskset", ["-a", "-p", "-c", `${core}`, `${pid}`]);
 };
 
+/** A client that hangs fails its case, instead of stopping the run. */
+const RUN_MS_MAX = 100_000;
+
 export function runToEnd(
   host: string,
   command: readonly string[],
@@ -165,6 +174,8 @@ export function runToEnd(
     input: options.input ?? "",
     stdio: ["pipe", "pipe", "pipe"],
     maxBuffer: 1 << 26,
+    timeout: RUN_MS_MAX,
+    killSignal: "SIGKILL",
   }).toString();
 }
 
@@ -179,10 +190,23 @@ const READY_MS = 60_000;
 export async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
   const deadline = performance.now() + READY_MS;
   while (!(await holds())) {
-    if (performance.now() > deadline) throw new Error(`never came: ${what} (logs in ${DIRECTORY})`);
+    if (performance.now() > deadline) throw new Error(`timed out waiting for ${what}`);
     await new Promise((resolve) => setTimeout(resolve, 20));
   }
 }
+
+export const listening = (host: string, port: number): Promise<void> =>
+  until(
+    `port ${port} on ${host}`,
+    () => runToEnd(host, ["ss", "-Hltn", `sport = :${port}`], { core: LOAD_CORE }) !== "",
+  );
+
+/** The last lines of each program's log, except the mesh's lines of level `info`. */
+export const logTails = (): string =>
+  execFileSync("sh", [
+    "-c",
+    `cd ${DIRECTORY} || exit 0; for log in *.log; do grep -Hv '"level":"info"' $log | tail -n 4; done`,
+  ]).toString();
 
 export function answers(host: string, url: string): boolean {
   try {

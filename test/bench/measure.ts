@@ -27,9 +27,20 @@ export interface WrkLoad {
 export function wrk(host: string, uid: number, url: string, load: WrkLoad): LoadResult {
   const { connections, seconds, headers = [] } = load;
   const all = [...BROWSER_HEADERS, ...headers].flatMap((header) => ["-H", header]);
+  // wrk takes only whole seconds, but also prints its result after an interrupt.
+  const limit = ["timeout", "--foreground", "--preserve-status", "-s", "INT", `${seconds}`];
   const text = runToEnd(
     host,
-    ["wrk", "-t1", `-c${connections}`, `-d${seconds}`, "--latency", ...all, url],
+    [
+      ...limit,
+      "wrk",
+      "-t1",
+      `-c${connections}`,
+      `-d${Math.ceil(seconds)}`,
+      "--latency",
+      ...all,
+      url,
+    ],
     { core: LOAD_CORE, uid },
   );
   const at = (pattern: RegExp): string => pattern.exec(text)?.[1] ?? "";
@@ -63,7 +74,13 @@ export function h2load(host: HostName, uid: number, url: string, load: Http2Load
   const { streams, connections, seconds, body, headers = [] } = load;
   const all = headers.flatMap((header) => ["-H", header]);
   const posted = body === undefined ? [] : ["-d", body];
-  const shape = ["-t1", `-c${connections}`, `-m${streams}`, "-D", `${seconds}`];
+  const shape = [
+    "-t1",
+    `-c${connections}`,
+    `-m${streams}`,
+    "-D",
+    `${Math.round(seconds * 1_000)}ms`,
+  ];
   const answers = h2loadAnswers(host, uid, [...shape, ...all, ...posted, url]);
   const refused = answers.filter(({ status }) => status !== 200).length;
   const sorted = answers.map(({ ms }) => ms).sort((a, b) => a - b);
@@ -107,26 +124,27 @@ export function h2loadAnswers(
 export const share = (sorted: readonly number[], part: number): number =>
   sorted[Math.floor(sorted.length * part)] ?? Number.NaN;
 
-/** Gbit/s, sender to receiver. */
+/** Uploads with iperf3, and returns the receiver's figures. Seconds are rounded up. */
 export function iperf(
-  host: HostName,
+  host: string,
   uid: number,
   address: string,
   port: number,
-  seconds: number,
-): number {
-  const text = runToEnd(
-    host,
-    ["iperf3", "-J", "-c", address, "-p", `${port}`, "-t", `${seconds}`],
-    { core: LOAD_CORE, uid },
-  );
-  return (
-    (JSON.parse(text) as { end: { sum_received: { bits_per_second: number } } }).end.sum_received
-      .bits_per_second / 1e9
-  );
+  limit: { readonly seconds: number } | { readonly bytes: number },
+): { readonly bytes: number; readonly bitsPerSecond: number } {
+  const end = "bytes" in limit ? ["-n", `${limit.bytes}`] : ["-t", `${Math.ceil(limit.seconds)}`];
+  Bun.sleepSync(IPERF_PAUSE_MS);
+  const command = ["iperf3", "-J", "-c", address, "-p", `${port}`, ...end];
+  const report = JSON.parse(runToEnd(host, command, { core: LOAD_CORE, uid }));
+  if (report.error !== undefined) throw new Error(`iperf3 to ${address}: ${report.error}`);
+  const { bytes, bits_per_second: bitsPerSecond } = report.end.sum_received;
+  return { bytes, bitsPerSecond };
 }
+/** The server closes its listener after each test, and then opens another. */
+const IPERF_PAUSE_MS = 100;
 
 export function median(values: readonly number[]): number {
   const sorted = [...values].sort((a, b) => a - b);
-  return sorted[Math.floor(sorted.length / 2)] ?? Number.NaN;
+  const at = (index: number): number => sorted[Math.floor(index)] ?? Number.NaN;
+  return (at((sorted.length - 1) / 2) + at(sorted.length / 2)) / 2;
 }

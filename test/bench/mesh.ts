@@ -46,7 +46,9 @@ const contextOf = (site: Site): { readonly [name: string]: string } => ({
 });
 export const ENVIRONMENT = contextOf(SITE);
 
-const resourcesOf = ({ a, b }: Site): string => `
+type Ports = Map<number, string>;
+
+const resourcesOf = ({ a, b }: Site, ports: Ports): string => `
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: backend }
@@ -56,9 +58,7 @@ spec:
   process: { uid: ${BACKEND_UID} }
   services:
     - name: backend
-      ports:
-        - { port: ${BACKEND_PORT}, protocol: HTTP }
-        - { port: ${OPAQUE_PORT}, protocol: TCP }
+      ports: ${JSON.stringify([...ports].map(([port, protocol]) => ({ port, protocol })))}
 ---
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -85,6 +85,9 @@ spec:
 
 export interface Mesh {
   readonly site: Site;
+  readonly executable: string;
+  /** The protocol of each port of the service `backend`. */
+  readonly ports: Ports;
   /** Process ids. A case that restarts an agent updates its entry. */
   readonly agents: { [host in HostName]: number };
   readonly server: number;
@@ -113,13 +116,15 @@ export async function startMesh(executable: string, site = SITE): Promise<Mesh> 
   copyProgram(executable, program); // Other users may be unable to read its original directory.
   const server = await startServer(site);
   const resources = `${DIRECTORY}/resources-${site.b}.yaml`;
-  writeFileSync(resources, resourcesOf(site));
+  const ports: Ports = new Map().set(BACKEND_PORT, "HTTP").set(OPAQUE_PORT, "TCP");
+  writeFileSync(resources, resourcesOf(site, ports));
   meshctlOf(site, "apply", "-f", resources);
   for (const host of [site.a, site.b]) join(host);
   const agents = { a: startAgent(site.a).pid ?? 0, b: startAgent(site.b).pid ?? 0 };
   for (const host of [site.a, site.b]) await serving(host);
   const plain = await vipOf("plain.bench", site.a);
-  return { site, agents, server, plain, backend: await vipOf("backend.default.mesh", site.a) };
+  const backend = await vipOf("backend.default.mesh", site.a);
+  return { site, executable, ports, agents, server, plain, backend };
 }
 
 /** Waits until the host's agent has applied its redirect and is connected to the server. */
@@ -138,11 +143,20 @@ export async function vipOf(name: string, host = SITE.a): Promise<string> {
   return vip;
 }
 
-/** Applies more resources, which stay for later cases. Returns when both agents serve them. */
-export async function declare(name: string, resources: string): Promise<void> {
+/** Applies more resources. Returns when both agents serve them. */
+export async function declare(name: string, resources: string, site = SITE): Promise<void> {
   const file = `${DIRECTORY}/${name}.yaml`;
   writeFileSync(file, resources);
-  meshctl("apply", "-f", file, "--wait");
+  meshctlOf(site, "apply", "-f", file, "--wait");
+}
+
+/** Adds a port to the service `backend`. */
+export async function declarePort(
+  { site, ports }: Mesh,
+  port: number,
+  protocol: string,
+): Promise<void> {
+  if (!ports.has(port)) await declare("ports", resourcesOf(site, ports.set(port, protocol)), site);
 }
 
 /** Returns the process id. */
@@ -186,14 +200,8 @@ export interface AgentOptions {
 export function startAgent(host: string, options: AgentOptions = {}): ChildProcess {
   const { workers = 1, core = PROXY_CORE, more = [] } = options;
   const command = [...agentCommand(host, workers), ...more];
-  return start(host, command, { core, uid: AGENT_UID, env: ALLOCATOR });
+  return start(host, command, { core, uid: AGENT_UID });
 }
-
-/**
- * Allocator settings. Current agents set them themselves; older executables got them from their
- * systemd unit.
- */
-const ALLOCATOR = { MIMALLOC_PURGE_DELAY: "5000", MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "10000" };
 
 /**
  * Kills an agent and starts another. Returns when requests from a reach b again, so the next load

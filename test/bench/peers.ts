@@ -2,8 +2,17 @@
 // set request ids and forwarded-for, and keep backend connections alive. They use TLS 1.3 with
 // client certificates where Ironmesh does.
 import { execFileSync } from "node:child_process";
-import { chownSync, mkdirSync, writeFileSync } from "node:fs";
-import { addressOf, answers, DIRECTORY, LOAD_CORE, PROXY_CORE, start, until } from "./hosts.ts";
+import { chownSync, mkdirSync, truncateSync, writeFileSync } from "node:fs";
+import {
+  addressOf,
+  answers,
+  DIRECTORY,
+  LOAD_CORE,
+  listening,
+  PROXY_CORE,
+  start,
+  until,
+} from "./hosts.ts";
 
 /**
  * Declared to the mesh, so connections to it are redirected. The peers have their own backend port
@@ -20,12 +29,7 @@ export const PAIR_PORT = 8011;
 export const BULK_PORT = 8021;
 export const TLS_PORT = 8012;
 export const SMALL_PORT = 8022;
-/**
- * Ports of the TCP relay pair: one with a full handshake for each connection, and one with session
- * resumption.
- */
-export const NEW_PORT = { full: 8031, resumed: 8032 } as const;
-const NEW_TLS_PORT = 8033;
+export const DOWNLOAD_BYTES = 50e6;
 
 export const HEADERS = `
   http-request set-header x-request-id %[uuid()]
@@ -33,7 +37,7 @@ export const HEADERS = `
 export const DEFAULTS = `
 global
   nbthread 1
-  maxconn 6000
+  maxconn 9000
 defaults
   mode http
   timeout connect 5s
@@ -46,13 +50,15 @@ export function write(name: string, text: string): string {
   return `${DIRECTORY}/${name}`;
 }
 
-/** Serves 100 B at /100, 1 KB at /1k and in chunks at /chunked, 64 KB at /64k. */
+/** Serves 100 B at /100, 1 KB at /1k and in chunks at /chunked, 64 KB at /64k, and 50 MB at /50m. */
 export function startBackend(host: string, uid: number | undefined): void {
   mkdirSync(`${DIRECTORY}/nginx-${host}`, { recursive: true });
   if (uid !== undefined) chownSync(`${DIRECTORY}/nginx-${host}`, uid, uid);
   const pages = `${DIRECTORY}/pages`;
   mkdirSync(pages, { recursive: true });
   writeFileSync(`${pages}/64k`, "x".repeat(65_536));
+  writeFileSync(`${pages}/50m`, "");
+  truncateSync(`${pages}/50m`, DOWNLOAD_BYTES);
   writeFileSync(`${pages}/chunked`, "x".repeat(1_024));
   const config = write(
     `backend-${host}.conf`,
@@ -62,7 +68,7 @@ events { worker_connections 20000; }
 http { access_log off; keepalive_requests 1000000000; keepalive_timeout 1h;
   client_body_temp_path ${DIRECTORY}/nginx-${host}/c; proxy_temp_path ${DIRECTORY}/nginx-${host}/p; fastcgi_temp_path ${DIRECTORY}/nginx-${host}/f; uwsgi_temp_path ${DIRECTORY}/nginx-${host}/u; scgi_temp_path ${DIRECTORY}/nginx-${host}/s;
   server { ${[BACKEND_PORT, PEER_BACKEND_PORT, OPAQUE_PORT].map((port) => `listen 0.0.0.0:${port} backlog=4096;`).join(" ")} location /100 { return 200 "${"x".repeat(100)}"; } location /1k { return 200 "${"x".repeat(1024)}"; }
-    root ${pages}; location /64k { } location /chunked { ssi on; ssi_types *; } } }`,
+    root ${pages}; location /64k { } location /50m { sendfile on; } location /chunked { ssi on; ssi_types *; } } }`,
   );
   start(host, ["nginx", "-c", config], { core: LOAD_CORE, ...(uid === undefined ? {} : { uid }) });
 }
@@ -100,7 +106,7 @@ export const TLS_CLIENT = `ssl crt ${DIRECTORY}/client.pem ca-file ${DIRECTORY}/
 export const TLS_SERVER = `ssl crt ${DIRECTORY}/server.pem ca-file ${DIRECTORY}/ca.crt verify required ssl-min-ver TLSv1.3`;
 
 /** Creates a CA and its certificates, with P-256 keys like the mesh's. */
-function makeCertificates(): void {
+export function makeCertificates(): void {
   const script = `cd ${DIRECTORY}
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=bench-ca -keyout ca.key -out ca.crt 2>/dev/null
 for n in server client; do
@@ -113,7 +119,6 @@ done`;
 }
 
 function startHaproxyPair(): number[] {
-  makeCertificates();
   const outbound = write(
     "haproxy-out.cfg",
     `${DEFAULTS}
@@ -143,45 +148,25 @@ export const TCP_DEFAULTS = DEFAULTS.replace("mode http", "mode tcp").replace(
   "  http-reuse always",
   "",
 );
-/**
- * HAProxy's stats socket, from which test/bench/cases/connection-cases.ts reads the handshake
- * counts.
- */
-export const FULL_STATS = `${DIRECTORY}/haproxy-full.sock`;
 
 /**
- * Starts a pair that relays each TCP connection over its own TLS connection, as Ironmesh does for
- * opaque TCP.
+ * Starts a pair that relays each TCP connection to a port of b over its own TLS connection, with
+ * session resumption. Returns the port on a.
  */
-function startHaproxyFull(): number[] {
-  const outbound = write(
-    "haproxy-full-out.cfg",
-    `${TCP_DEFAULTS}
-frontend full
-  bind ${addressOf("a")}:${NEW_PORT.full}
-  default_backend full
-backend full
-  server s ${addressOf("b")}:${NEW_TLS_PORT} ${TLS_CLIENT} no-ssl-reuse
-frontend resumed
-  bind ${addressOf("a")}:${NEW_PORT.resumed}
-  default_backend resumed
-backend resumed
-  server s ${addressOf("b")}:${NEW_TLS_PORT} ${TLS_CLIENT}`,
-  );
-  const inbound = write(
-    "haproxy-full-in.cfg",
-    `${TCP_DEFAULTS.replace("global", `global\n  stats socket ${FULL_STATS}`)}
-frontend f
-  bind ${addressOf("b")}:${NEW_TLS_PORT} ${TLS_SERVER}
-  default_backend b
-backend b
-  server s ${addressOf("b")}:${PEER_BACKEND_PORT}`,
-  );
-  const pids = [
-    start("b", ["haproxy", "-db", "-f", inbound], { core: PROXY_CORE }).pid,
-    start("a", ["haproxy", "-db", "-f", outbound], { core: PROXY_CORE }).pid,
-  ];
-  return pids.map((pid) => pid ?? 0);
+export async function startHaproxyTunnel(to: number): Promise<{ port: number; pids: number[] }> {
+  const port = 20_000 + to;
+  const [a, b] = [addressOf("a"), addressOf("b")];
+  const pids: number[] = [];
+  for (const [host, bind, server] of [
+    ["b", `${b}:${port} ${TLS_SERVER}`, `${b}:${to}`],
+    ["a", `${a}:${port}`, `${b}:${port} ${TLS_CLIENT}`],
+  ] as const) {
+    const text = `${TCP_DEFAULTS}\nlisten tunnel\n  bind ${bind}\n  server s ${server}`;
+    const config = write(`haproxy-${host}-${port}.cfg`, text);
+    pids.push(start(host, ["haproxy", "-db", "-f", config], { core: PROXY_CORE }).pid ?? 0);
+    await listening(host, port);
+  }
+  return { port, pids };
 }
 
 function startHaproxyBulk(): number {
@@ -214,7 +199,6 @@ export interface Peers {
   readonly nginxHop: number;
   readonly haproxyPair: readonly number[];
   readonly haproxyBulk: number;
-  readonly haproxyFull: readonly number[];
 }
 
 export async function startPeers(): Promise<Peers> {
@@ -223,7 +207,6 @@ export async function startPeers(): Promise<Peers> {
     nginxHop: startNginxHop(),
     haproxyPair: startHaproxyPair(),
     haproxyBulk: startHaproxyBulk(),
-    haproxyFull: startHaproxyFull(),
   };
   for (const port of [HOP_PORT.haproxy, HOP_PORT.nginx, PAIR_PORT]) {
     await until(`port ${port}`, () => answers("a", `http://${addressOf("a")}:${port}/100`));

@@ -26,6 +26,8 @@ export interface Row {
   /** Default: haproxy. */
   readonly peerName?: string;
   readonly ratio?: number;
+  /** The ratio of each round. */
+  readonly ratios?: readonly number[];
   readonly must?: number;
   readonly goal?: number;
   readonly isMoreBetter?: boolean;
@@ -62,12 +64,13 @@ export function resultTable(rows: readonly Row[]): string {
     shown(row.ours),
     row.peer === undefined ? "" : `${shown(row.peer)} ${row.peerName ?? "haproxy"}`,
     row.ratio === undefined ? "" : row.ratio.toFixed(2),
+    rangeOf(row.ratios),
     shown(row.must),
     shown(row.goal),
     verdict(row),
   ]);
   return markdownTable(
-    ["case", "measure", "ironmesh", "peer", "ratio", "must", "goal", "holds"],
+    ["case", "measure", "ironmesh", "peer", "ratio", "range", "must", "goal", "holds"],
     cells,
   );
 }
@@ -111,9 +114,13 @@ export function detailTable(rows: readonly Row[]): string {
   );
 }
 
+const rangeOf = (ratios: readonly number[] = []): string =>
+  ratios.length < 2 ? "" : `${Math.min(...ratios).toFixed(2)} to ${Math.max(...ratios).toFixed(2)}`;
+
 function shown(value: number | undefined): string {
   if (value === undefined) return "";
-  return Number.isInteger(value) ? `${value}` : value.toFixed(Math.abs(value) < 10 ? 2 : 1);
+  if (Number.isInteger(value) || value >= 100) return value.toFixed(0);
+  return value.toFixed(Math.abs(value) < 10 ? 2 : 1);
 }
 
 /** Describes the machine and the tools' versions. */

@@ -23,7 +23,7 @@ const PORT = 8035;
 /** change-case.ts uses the lower host numbers. */
 const EXTRA_HOST = 50;
 const CALLS_PER_SECOND = 1_000;
-const SECONDS = 120;
+const SECONDS = 65;
 
 function startHaproxy(): number {
   const config = write(
@@ -49,7 +49,7 @@ export async function arrivalCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   ];
   const found = await inTurns(contenders, pace, CLOSING);
   const rows = newRows("short connections of a host without an agent", found);
-  return [...rows.filter(({ measure }) => measure !== "% resumed"), oneCaller(host)];
+  return [...rows, oneCaller(host)];
 }
 
 /** Opens connections from one address, for longer than a socket stays in TIME_WAIT. */

@@ -1,45 +1,42 @@
-// Repeats some cases with the whole mesh under Deno. Config server, agents and commands run from
-// the Deno bundle (`bun build.ts --runtime deno`). The cases are brief, because the whole benchmark
-// waits for them (about 3 minutes).
+// Compares a whole mesh under Deno with the executable, in turns. Config server, agents and commands
+// run from the Deno bundle (`bun build.ts --runtime deno`).
 import { rmSync } from "node:fs";
 import { makeLauncher } from "../../deno/launcher.ts";
-import { AGENT_UID, type Mesh, SERVER_UID } from "../mesh.ts";
-import type { Peers } from "../peers.ts";
-import { type Row, resultTable } from "../table.ts";
-import { newConnectionsCase, smallTcpCase } from "./connection-cases.ts";
-import { http2Case } from "./http2-cases.ts";
-import { idleOnceCase, startCase } from "./idle-cases.ts";
-import { bulkCase, hopCase, type Pace, pairCase } from "./load-cases.ts";
+import { Lab } from "../lab.ts";
+import { memoryOf } from "../measure.ts";
+import { AGENT_UID, SERVER_UID } from "../mesh.ts";
+import type { Row } from "../table.ts";
+import { startCase } from "../targets/agent-cases.ts";
+import { redisCase } from "../targets/database-cases.ts";
+import { httpPairRounds } from "../targets/traces-case.ts";
+import { iperfCase } from "../targets/transfer-cases.ts";
+import { compare } from "../targets/turns.ts";
+import { settle } from "./idle-cases.ts";
+import type { Pace } from "./load-cases.ts";
 
-export const DENO_PACE: Pace = { rounds: 3, seconds: 1, isBrief: true };
-
-/** The idle case comes first, before any load. */
-const CASES: readonly ((mesh: Mesh, peers: Peers) => Promise<Row[]> | Row[])[] = [
-  (mesh) => idleOnceCase(mesh),
-  (mesh, peers) => hopCase(mesh, peers, DENO_PACE),
-  (mesh, peers) => pairCase(mesh, peers, DENO_PACE),
-  (mesh, peers) => bulkCase(mesh, peers, DENO_PACE),
-  (mesh, peers) => smallTcpCase(mesh, peers, DENO_PACE),
-  (mesh, peers) => newConnectionsCase(mesh, peers, DENO_PACE),
-  (mesh) => http2Case(mesh, DENO_PACE),
-  (mesh) => startCase(mesh, DENO_PACE.rounds),
-];
-
-/** `lab` creates two new hosts that use the given `meshctl`. */
-export async function underDeno(
-  lab: (meshctl: string) => Promise<{ readonly mesh: Mesh; readonly peers: Peers }>,
-): Promise<Row[]> {
+/** Replaces the lab with one whose baseline is the executable. Its rows have no targets. */
+export async function denoCase({ mesh }: Lab, { rounds, ...rest }: Pace): Promise<Row[]> {
   const deno = process.env["IRONMESH_DENO"];
   if (deno === undefined)
     throw new Error("no Deno: `IRONMESH_DENO=$(bash .ci/deno)` names one, as `npm run bench` does");
   const launcher = makeLauncher(deno, [0, AGENT_UID, SERVER_UID]);
   try {
-    console.error("bench: deno");
-    const { mesh, peers } = await lab(launcher.path);
-    const rows: Row[] = [];
-    for (const one of CASES) rows.push(...(await one(mesh, peers)));
-    console.error(resultTable(rows));
-    return rows;
+    const lab = await Lab.up(launcher.path, () => mesh.executable);
+    const pace = { ...rest, rounds: Math.min(rounds, 3), isBrief: true };
+    const meshes = await lab.meshes();
+    await settle();
+    const idle = meshes.map(({ site, agents }) => ({
+      name: site.b,
+      rounds: [{ "RSS MB": memoryOf(agents.b).rss }],
+    }));
+    const rows = [
+      ...compare("agent idle, 1 data thread", idle),
+      ...compare("mTLS pair, 1 KB, c64", await httpPairRounds(lab, pace)),
+      ...(await redisCase(lab, pace, { connections: 50 }, {})),
+      ...(await iperfCase(lab, pace)),
+      ...(await startCase(lab, pace)),
+    ];
+    return rows.map(({ must: _, goal: __, ...row }) => ({ ...row, peerName: "Bun" }));
   } finally {
     rmSync(launcher.directory, { recursive: true, force: true });
   }

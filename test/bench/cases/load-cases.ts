@@ -11,7 +11,11 @@ import type { Row } from "../table.ts";
 export interface Pace {
   readonly rounds: number;
   readonly seconds: number;
-  /** Uses one peer, and fewer sizes and connections. For the repetition under another runtime. */
+  /** Load before the first round. An agent compiles its hot code on the core that serves requests. */
+  readonly warmUpSeconds: number;
+  /** Whether `--old` names an executable. */
+  readonly hasOld?: boolean;
+  /** Uses fewer peers, sizes and connections. */
   readonly isBrief?: boolean;
 }
 
@@ -29,6 +33,10 @@ const OLD = "old";
 /** Targets against the older executable. Two runs of the same executable differ by less. */
 const OLD_ASKED = { must: 1.05, goal: 1 };
 
+/** Only agents compile code. The other proxies need one turn, to open their connections. */
+export const warmUpOf = ({ name }: Contender, pace: Pace): number =>
+  ["ironmesh", "baseline", OLD].includes(name) ? pace.warmUpSeconds : pace.seconds;
+
 interface HttpRound extends LoadResult {
   readonly cpu: number;
   readonly rss: number;
@@ -36,8 +44,6 @@ interface HttpRound extends LoadResult {
 }
 
 const CONNECTIONS = 64;
-/** A HAProxy pair under 800 concurrent streams dials as many connections, with a handshake each. */
-const WARM_UP_SECONDS = 3;
 const SIZES = [
   ["100 B", "/100"],
   ["1 KB", "/1k"],
@@ -130,7 +136,7 @@ export function httpRows(
   const rounds = contenders.map((): HttpRound[] => []);
   for (let round = -1; round < pace.rounds; round++) {
     contenders.forEach((contender, i) => {
-      if (round < 0) what.load(contender, Math.max(pace.seconds, WARM_UP_SECONDS));
+      if (round < 0) what.load(contender, warmUpOf(contender, pace));
       else rounds[i]?.push(httpRound(what, contender, pace.seconds));
     });
   }
@@ -218,10 +224,10 @@ export function bulkRows(
   for (let round = -1; round < pace.rounds; round++) {
     contenders.forEach(({ address, port, pids }, i) => {
       const before = cpuMicros(pids);
-      const speed = iperf("a", CLIENT_UID, address, port, pace.seconds);
+      const { bytes, bitsPerSecond } = iperf("a", CLIENT_UID, address, port, pace);
       if (round < 0) return;
-      speeds[i]?.push(speed);
-      costs[i]?.push((cpuMicros(pids) - before) / 1e6 / ((speed * pace.seconds) / 8));
+      speeds[i]?.push(bitsPerSecond / 1e9);
+      costs[i]?.push((cpuMicros(pids) - before) / 1e6 / (bytes / 1e9));
     });
   }
   const peerName = contenders[1].name;

@@ -9,8 +9,12 @@ export const BEFORE = "8c43fd41";
 /** The command for `source`: an executable, a script such as cli/main.ts, or a git revision. A revision is built once, into .cache/. */
 export function commandOf(source: string): readonly string[] {
   if (source.endsWith(".ts")) return [process.execPath, resolve(source)];
-  return [existsSync(source) ? resolve(source) : buildRevision(source)];
+  return [executableOf(source)];
 }
+
+/** The path of an executable, or of the cached build of a git revision. */
+export const executableOf = (source: string): string =>
+  existsSync(source) ? resolve(source) : buildRevision(source);
 
 export function buildNow(): string {
   execFileSync(process.execPath, ["build.ts"], { stdio: ["ignore", 2, 2] });

@@ -51,7 +51,15 @@ export interface RateRound {
 export function atRate({ host, url, cpuMicros }: Target, rate: Rate, seconds: number): RateRound {
   const { perSecond, connections } = rate;
   const [before, startedMs] = [cpuMicros(), performance.now()];
-  const shape = ["--h1", "-t1", "-c1", "--rps", `${perSecond / connections}`, "-D", `${seconds}`];
+  const shape = [
+    "--h1",
+    "-t1",
+    "-c1",
+    "--rps",
+    `${perSecond / connections}`,
+    "-D",
+    `${Math.round(seconds * 1_000)}ms`,
+  ];
   const programs = { programs: connections, apartSeconds: 1 / perSecond };
   const answers = h2loadAnswers(host, CLIENT_UID, [...shape, url], programs);
   const cpu = cpuMicros() - before;

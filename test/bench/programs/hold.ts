@@ -1,6 +1,6 @@
 // A benchmark client, run inside host a: `bun hold.ts ADDRESS PORT COUNT`. It opens connections,
 // sends one request on each, and keeps them idle until it is killed. It prints "holding COUNT" when
-// all responses have arrived.
+// all responses have arrived. It exits if a connection closes.
 import { connect } from "node:net";
 
 const [address = "", port = "", count = ""] = process.argv.slice(2);
@@ -14,6 +14,7 @@ function openOne(): Promise<void> {
       data.toString("latin1").startsWith("HTTP/1.1 200") ? resolve() : reject(new Error(`${data}`)),
     );
     socket.once("error", reject);
+    socket.once("close", () => process.exit(1));
   });
 }
 

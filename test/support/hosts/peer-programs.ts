@@ -31,11 +31,15 @@ export class PeerPrograms {
     };
   }
 
-  /** `set` is the argument of `.ci/peers`. */
-  static async unpack(hosts: Hosts, set?: "zookeeper"): Promise<PeerPrograms> {
+  /** `set` is the argument of `.ci/peers`. `only` selects packages by their file names. */
+  static async unpack(
+    hosts: Pick<Hosts, "directory">,
+    set?: "zookeeper",
+    only = /./,
+  ): Promise<PeerPrograms> {
     const from = set === undefined ? PACKAGES : `.cache/${set}`;
     const found = existsSync(from) ? readdirSync(from) : [];
-    const packages = found.filter((name) => name.endsWith(".deb"));
+    const packages = found.filter((name) => name.endsWith(".deb") && only.test(name));
     if (packages.length === 0)
       throw new Error(`no packages of peers in ${from}: run \`bash .ci/peers ${set ?? ""}\``);
     const root = `${hosts.directory}/peers`;

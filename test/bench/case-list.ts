@@ -1,0 +1,74 @@
+// The cases of `npm run bench`, by the names that `--only` takes.
+import { arrivalCase } from "./cases/arrival-case.ts";
+import { changeCase } from "./cases/change-case.ts";
+import { smallTcpCase } from "./cases/connection-cases.ts";
+import { consulCase } from "./cases/consul-case.ts";
+import { datagramCase } from "./cases/datagram-case.ts";
+import { denoCase } from "./cases/deno-case.ts";
+import { envoyPairCase } from "./cases/envoy-pair-case.ts";
+import { edgeCase } from "./cases/gateway-case.ts";
+import { http2Case } from "./cases/http2-cases.ts";
+import { connectionsCase, idleCase } from "./cases/idle-cases.ts";
+import { bulkCase, hopCase, type Pace, pairCase } from "./cases/load-cases.ts";
+import { pluginCase } from "./cases/plugin-case.ts";
+import { quotaCase } from "./cases/quota-case.ts";
+import { ratesCase, youngCase } from "./cases/rate-cases.ts";
+import { refusedCase } from "./cases/refused-case.ts";
+import { scaleCase } from "./cases/scale-case.ts";
+import type { Lab } from "./lab.ts";
+import type { Row } from "./table.ts";
+import { memoryCase, startCase } from "./targets/agent-cases.ts";
+import { besideBulkCase, lossCase, postgresCase, redisCase } from "./targets/database-cases.ts";
+import { tracesCase } from "./targets/traces-case.ts";
+import { downloadCase, iperfCase, longLinkCase } from "./targets/transfer-cases.ts";
+
+type Cases = { readonly [name: string]: (lab: Lab, pace: Pace) => Promise<Row[]> };
+
+const RECONNECTING = { connections: 8, isReconnecting: true };
+
+/** The cases whose targets are relative to the baseline, or to no mesh. */
+export const TARGET_CASES: Cases = {
+  redis50: (lab, pace) => redisCase(lab, pace, { connections: 50 }, { must: 0.58, goal: 0.42 }),
+  redis1: (lab, pace) => redisCase(lab, pace, { connections: 1 }, { must: 0.95, goal: 0.7 }),
+  "redis-new": (lab, pace) => redisCase(lab, pace, RECONNECTING, { must: 0.4, goal: 0.18 }),
+  postgres: (lab, pace) => postgresCase(lab, pace, { connections: 16 }),
+  "postgres-new": (lab, pace) => postgresCase(lab, pace, RECONNECTING),
+  memory: memoryCase,
+  download: downloadCase,
+  iperf: iperfCase,
+  "long-http": (lab, pace) => longLinkCase(lab, pace, "HTTP"),
+  "long-grpc": (lab, pace) => longLinkCase(lab, pace, "gRPC"),
+  "long-tcp": (lab, pace) => longLinkCase(lab, pace, "TCP"),
+  traces: tracesCase,
+  "p99-same-port": (lab, pace) => besideBulkCase(lab, pace, true),
+  "p99-other-port": (lab, pace) => besideBulkCase(lab, pace, false),
+  "p99-loss": lossCase,
+  start: startCase,
+};
+
+/** The cases that only compare with a peer also compare with the executable of `--old`. */
+const oldOf = (lab: Lab, pace: Pace) => (pace.hasOld === true ? lab.old() : undefined);
+
+export const CASES: Cases = {
+  ...TARGET_CASES,
+  idle: async (lab, pace) => idleCase(lab.mesh, await oldOf(lab, pace)),
+  connections: (lab) => connectionsCase(lab.mesh),
+  hop: async (lab, pace) => hopCase(lab.mesh, await lab.peers(), pace, await oldOf(lab, pace)),
+  pair: async (lab, pace) => pairCase(lab.mesh, await lab.peers(), pace, await oldOf(lab, pace)),
+  envoy: (lab, pace) => envoyPairCase(lab.mesh, pace),
+  bulk: async (lab, pace) => bulkCase(lab.mesh, await lab.peers(), pace),
+  small: async (lab, pace) => smallTcpCase(lab.mesh, await lab.peers(), pace),
+  young: async (lab, pace) => youngCase(lab.mesh, await oldOf(lab, pace), pace),
+  rates: async (lab, pace) => ratesCase(lab.mesh, await lab.peers(), pace, await oldOf(lab, pace)),
+  http2: (lab, pace) => http2Case(lab.mesh, pace),
+  edge: (lab, pace) => lab.peers().then(() => edgeCase(lab.mesh, pace)),
+  consul: (lab, pace) => consulCase(lab.mesh, pace),
+  datagrams: (lab, pace) => datagramCase(lab.mesh, pace),
+  arrivals: (lab, pace) => arrivalCase(lab.mesh, pace),
+  change: (_, pace) => changeCase(pace.rounds),
+  refused: (_, pace) => refusedCase(pace.rounds),
+  quota: (lab, pace) => quotaCase(lab.mesh, pace),
+  plugins: (lab, pace) => pluginCase(lab.mesh, pace),
+  scale: (lab, pace) => scaleCase(lab.mesh, pace),
+  deno: denoCase,
+};
