@@ -72,6 +72,10 @@ function underDeno(deno: string): void {
     ]);
   });
 
+  test("TCP streams between agents pass their suite on real sockets", () => {
+    suites(["agent/protocol/mesh/mux/tests/sockets.test.ts"]);
+  });
+
   test("the loop, TCP with and without io_uring, and addresses pass their own suites", () => {
     const files = [
       "loop/loop",

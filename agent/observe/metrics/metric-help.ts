@@ -18,7 +18,8 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_connections_dropped_total: "Silent connections dropped at --connections-max.",
   ironmesh_connections_lost_total: "TCP connections reset by an upgrade or restart.",
   ironmesh_connections_refused_total: "Refused connections.",
-  ironmesh_connections_resumed_total: "TCP connections that survived an upgrade or restart.",
+  ironmesh_connections_resumed_total:
+    "TCP connections that continued after an upgrade, a restart or the move of a bulk transfer.",
   ironmesh_connect_failures_total: "Calls of local programs whose connect() failed.",
   ironmesh_plugin_cpu_seconds_total: "CPU time of plug-ins.",
   ironmesh_plugin_custom_gauge: "Gauges that Wasm plug-ins define.",

@@ -67,7 +67,7 @@ const TOKEN_BYTES = SECRET_BYTES + WORD_BYTES;
 export const RESUME_BYTES = TOKEN_BYTES + 16;
 /** The initial flow control window of each direction. A resumed stream starts without credit. */
 export const WINDOW_BYTES = 262_144;
-/** Enough for 1 Gbit/s over a round trip of 100 ms. */
+/** More credit than this is a protocol error. */
 export const WINDOW_BYTES_MAX = 16 << 20;
 
 export type Role = "dialler" | "acceptor";

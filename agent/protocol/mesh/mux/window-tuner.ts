@@ -1,17 +1,11 @@
-// Sizes the receive window of a stream by its bandwidth-delay product, as Linux does for TCP
-// (tcp_rcv_space_adjust). Only bytes that the owner has read count, so a slow reader's window stays
-// small. Growth beyond WINDOW_BYTES comes from the agent's budget, and an idle stream returns it.
+// Sizes the receive window of a stream by its bandwidth-delay product. Growth beyond WINDOW_BYTES
+// comes from the agent's budget, and an idle stream returns it.
+
 import type { Clock, Timer, Timers } from "../../../base/clock.ts";
+import { BdpEstimator } from "../../../base/net/bdp-estimator.ts";
 import type { WindowBudget } from "../../../base/net/window-budget.ts";
 import { WINDOW_BYTES, WINDOW_BYTES_MAX } from "./frame.ts";
 
-/** The window in multiples of the bytes read in one round trip. It outgrows TCP's slow start. */
-const HEADROOM = 3;
-/**
- * About the speed of one thread. A window for a higher rate would only fill the kernel's queues,
- * where the other streams of the session wait behind it.
- */
-const BYTES_PER_MS_MAX = 1 << 20;
 /** A stream that reads less than one window in this time counts as idle. */
 export const IDLE_AFTER_MS = 5_000;
 
@@ -26,9 +20,7 @@ export class WindowTuner {
   readonly #peer: string;
   readonly #deps: WindowTunerDeps;
   readonly #onIdle: () => void;
-  /** The current measurement, which lasts about one round trip. */
-  #sinceMs: number;
-  #readBytes = 0;
+  #estimator: BdpEstimator | undefined;
   #recentBytes = 0;
   #idleCheck: Timer | undefined;
 
@@ -37,23 +29,15 @@ export class WindowTuner {
     this.#peer = peer;
     this.#deps = deps;
     this.#onIdle = onIdle;
-    this.#sinceMs = deps.clock.nowMs();
   }
 
   /** Records bytes that the owner has read. `rttMs` is 0 until it was measured. */
   onRead(bytes: number, rttMs: number): void {
     const nowMs = this.#deps.clock.nowMs();
-    const elapsedMs = nowMs - this.#sinceMs;
     this.#recentBytes += bytes;
-    this.#readBytes += bytes;
-    if (rttMs === 0) return;
-    const perRoundTrip = (this.#readBytes * rttMs) / Math.max(rttMs, elapsedMs);
-    if (elapsedMs >= rttMs) {
-      this.#sinceMs = nowMs;
-      this.#readBytes = 0;
-    }
-    const wanted = Math.min(HEADROOM * perRoundTrip, BYTES_PER_MS_MAX * rttMs, WINDOW_BYTES_MAX);
-    const growth = Math.floor(wanted - this.windowBytes);
+    this.#estimator ??= new BdpEstimator(nowMs);
+    const wanted = Math.min(this.#estimator.onRead(bytes, nowMs, rttMs), WINDOW_BYTES_MAX);
+    const growth = wanted - this.windowBytes;
     if (growth > 0) this.#grow(this.#deps.budget.acquire(this.#peer, growth));
   }
 
@@ -73,6 +57,7 @@ export class WindowTuner {
     if (windowBytes < this.windowBytes)
       this.#deps.budget.release(this.#peer, this.windowBytes - windowBytes);
     this.windowBytes = windowBytes;
+    this.#estimator = undefined;
     if (windowBytes > WINDOW_BYTES) return;
     this.#idleCheck?.cancel();
     this.#idleCheck = undefined;
