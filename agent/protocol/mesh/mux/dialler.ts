@@ -9,7 +9,7 @@ import type { MuxStream } from "./stream.ts";
  * Streams per session before another is dialled, because one thread of the peer serves a whole
  * session.
  */
-const SPREAD_AT = 8;
+const SPREAD_AT = 16;
 const SESSIONS_PER_TARGET_MAX = 4;
 /** Above this, more sessions are dialled even beyond SESSIONS_PER_TARGET_MAX. */
 const STREAMS_PER_SESSION = 256;
@@ -17,7 +17,7 @@ const STREAMS_PER_SESSION = 256;
  * While another session is being dialled, an open one accepts up to this many streams, which saves
  * them the handshake.
  */
-const TAKES_MEANWHILE = 16;
+const TAKES_MEANWHILE = 32;
 /** Idle timeout of a dialled session without streams. */
 const IDLE_MS = 60_000;
 /** Connect timeout of a session that was dialled ahead, with no stream waiting for it. */
@@ -104,7 +104,8 @@ export class MuxDialler {
 
   #sessionIn(group: Group): MuxSession {
     const { sessions } = group;
-    const least = leastBusy(sessions);
+    // Few streams stay together, because they share packets only within a session.
+    const least = sessions.find((one) => one.streamCount < SPREAD_AT) ?? leastBusy(sessions);
     const count = least?.streamCount ?? 0;
     const isBusy =
       count >= STREAMS_PER_SESSION ||

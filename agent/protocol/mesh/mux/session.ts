@@ -128,7 +128,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
   add(stream: MuxStream): void {
     stream.attach(this, ++this.#lastId);
     this.#streams.set(stream.id, stream);
-    if (this.#state === "open") this.#deps.soon(() => this.#begin(stream));
+    if (this.#state !== "open") return;
+    if (stream.type === "tcp") this.#begin(stream);
+    else this.#deps.soon(() => this.#begin(stream)); // onOpen must not run inside the dial
   }
 
   #begin(stream: MuxStream): void {

@@ -113,7 +113,7 @@ test("a busy connection gets a second one, and no stream waits while capacity is
   };
   dial();
   w.clock.pass(20);
-  for (let i = 1; i < 16; i++) expect(w.opensAtOnce(dial())).toBe(true);
+  for (let i = 1; i < 32; i++) expect(w.opensAtOnce(dial())).toBe(true);
   expect(w.opensAtOnce(dial())).toBe(false);
   w.clock.pass(20);
   expect(w.sessions).toHaveLength(2);
