@@ -4,7 +4,10 @@
 //   --brief           fewer peers and sizes
 //   --meshctl FILE    the executable to measure, instead of a new build
 //   --old FILE        an executable or a git revision, instead of the baseline
-import { existsSync } from "node:fs";
+//   --write           with --only: replaces these cases in the saved results and in the page
+//   --render          only renders the page again from the saved results
+// A run of all cases against the baseline saves its results after each case, and writes docs/benchmarks.md.
+import { existsSync, writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { messageOf } from "../../agent/base/errors.ts";
 import { buildForDeno } from "./build.ts";
@@ -14,6 +17,8 @@ import { buildNow, executableOf } from "./control/executables.ts";
 import { down, logTails } from "./hosts.ts";
 import { BASELINE, Lab } from "./lab.ts";
 import { holdAlone } from "./lock.ts";
+import { render } from "./report/page.ts";
+import { newResults, type Results, readResults, writeResults } from "./report/results.ts";
 import { type Row, resultTable } from "./table.ts";
 
 const { values } = parseArgs({
@@ -24,6 +29,8 @@ const { values } = parseArgs({
     "warm-up": { type: "string", default: "3" },
     brief: { type: "boolean", default: false },
     meshctl: { type: "string" },
+    write: { type: "boolean", default: false },
+    render: { type: "boolean", default: false },
     old: { type: "string" },
   },
 });
@@ -64,6 +71,20 @@ async function runCase(name: string, meshctl: string, pace: Pace): Promise<Row[]
   }
 }
 
+/** The results that this run adds to, or undefined if it saves none. */
+function resultsFor(names: readonly string[], pace: Pace): Results | undefined {
+  if (values.old !== undefined || values.brief) {
+    if (values.write) throw new Error("--write needs the baseline and all peers: omit --old and --brief");
+    return undefined;
+  }
+  if (values.only === undefined) return newResults(names, pace);
+  return values.write ? readResults() : undefined;
+}
+
+function writePage(): void {
+  for (const [path, text] of Object.entries(render(readResults()))) writeFileSync(path, text);
+}
+
 async function main(): Promise<void> {
   const names = wanted();
   const pace: Pace = {
@@ -75,6 +96,7 @@ async function main(): Promise<void> {
   };
   if (process.getuid?.() !== 0) throw new Error("network namespaces need root: run it as root");
   await holdAlone("ironmesh-bench");
+  const results = resultsFor(names, pace);
   const meshctl = values.meshctl ?? buildNow();
   if (!existsSync(meshctl)) throw new Error(`no ${meshctl}: \`npm run build\` makes an executable`);
   if (names.some((name) => name in TARGET_CASES)) executableOf(values.old ?? BASELINE);
@@ -82,12 +104,18 @@ async function main(): Promise<void> {
   for (const name of names) {
     const rows = await runCase(name, meshctl, pace);
     if (rows === undefined) failed.push(name);
+    if (results === undefined) continue;
+    results.cases[name] = rows ?? [];
+    if (values.only !== undefined && !results.repeated.includes(name)) results.repeated.push(name);
+    writeResults(results);
+    writePage();
   }
   if (failed.length > 0) throw new Error(`cases failed: repeat them with --only ${failed}`);
 }
 
 try {
-  await main();
+  if (values.render) writePage();
+  else await main();
   process.exit(0);
 } catch (error) {
   console.error(`bench: ${messageOf(error)}`);

@@ -1,8 +1,5 @@
 // Formats the benchmark's results as Markdown tables: one row for each figure, with its targets.
 
-import { execFileSync } from "node:child_process";
-import { cpus } from "node:os";
-
 export interface Detail {
   readonly case: string;
   readonly who: string;
@@ -75,27 +72,6 @@ export function resultTable(rows: readonly Row[]): string {
   );
 }
 
-/** `above` holds the Bun executable's results for the same cases. */
-export function otherRuntimeTable(
-  runtime: string,
-  rows: readonly Row[],
-  above: readonly Row[],
-): string {
-  const cells = rows.map(({ name, measure, ours, peer, ratio }) => {
-    const bun = above.find((row) => row.name === name && row.measure === measure)?.ours;
-    return [
-      name,
-      measure,
-      shown(ours),
-      shown(peer),
-      ratio === undefined ? "" : ratio.toFixed(2),
-      shown(bun),
-      bun === undefined || bun === 0 ? "" : (ours / bun).toFixed(2),
-    ];
-  });
-  return markdownTable(["case", "measure", runtime, "haproxy", "ratio", "Bun", "to Bun"], cells);
-}
-
 export function detailTable(rows: readonly Row[]): string {
   const cells = rows
     .flatMap((row) => row.details ?? [])
@@ -109,7 +85,7 @@ export function detailTable(rows: readonly Row[]): string {
       `${one.rss.toFixed(0)} / ${one.anonymous.toFixed(0)}`,
     ]);
   return markdownTable(
-    ["case", "who", "CPU us/request", "rps", "p50 ms", "p99 ms", "RSS / anon MB"],
+    ["case", "proxy", "CPU us/request", "rps", "p50 ms", "p99 ms", "RSS / anon MB"],
     cells,
   );
 }
@@ -121,17 +97,4 @@ function shown(value: number | undefined): string {
   if (value === undefined) return "";
   if (Number.isInteger(value) || value >= 100) return value.toFixed(0);
   return value.toFixed(Math.abs(value) < 10 ? 2 : 1);
-}
-
-/** Describes the machine and the tools' versions. */
-export function machine(): string {
-  const cores = cpus();
-  const version = (command: string, ...args: readonly string[]): string =>
-    /\d+\.\d+(\.\d+)*/.exec(
-      execFileSync("sh", ["-c", [command, ...args].join(" ")]).toString(),
-    )?.[0] ?? "?";
-  return [
-    `- machine: ${cores.length} cores (${cores[0]?.model.trim() ?? "?"}), Linux ${version("uname", "-r")}`,
-    `- haproxy ${version("haproxy", "-v")} (nbthread 1), nginx ${version("nginx", "-v", "2>&1")}, iperf ${version("iperf3", "-v")}, Bun ${Bun.version}`,
-  ].join("\n");
 }

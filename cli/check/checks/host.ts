@@ -6,7 +6,7 @@ import { agentOf } from "../facts.ts";
 
 const { ok, warning, error } = findingsFor("host");
 
-/** An agent with one thread per core uses 60 to 130 MB under load (docs/development/benchmarks.md). */
+/** An agent with one thread per core uses 60 to 130 MB under load (docs/benchmarks.md). */
 export const MEMORY_MIN_BYTES = 268_435_456;
 /** Space for the stored sources, the compiled snapshot, and temporary copies of both. */
 export const DISK_MIN_BYTES = 67_108_864;

@@ -1,4 +1,4 @@
-// The figures of `npm run bench:control`, their table, and their section of docs/development/benchmarks.md.
+// The figures of `npm run bench:control`, their table, and their section of docs/development/control-plane-benchmarks.md.
 import { markdownTable } from "../table.ts";
 
 /** Lower is better. `must` and `goal` bound `now`, or with `isRatio` its share of `before`. */
@@ -50,7 +50,7 @@ const fraction = (value: number | undefined): string =>
   value === undefined || value >= 0.5 ? shown(value) : `1/${shown(1 / value)}`;
 
 /** The control plane's section, which is the last of the page. Empty if the page has none. */
-export function controlSectionOf(page: string): string {
+function controlSectionOf(page: string): string {
   const at = page.indexOf(`\n${SECTION_TITLE}\n`);
   return at < 0 ? "" : page.slice(at);
 }

@@ -16,7 +16,7 @@ import { atRest, failover, restart, restartFigures } from "./outage-cases.ts";
 import { prepareMesh } from "./prepared-mesh.ts";
 import { traffic } from "./traffic-case.ts";
 
-/** The cases, with their headings in docs/development/benchmarks.md. */
+/** The cases, with their headings in docs/development/control-plane-benchmarks.md. */
 const TITLES = {
   change: "A small change",
   host: "One host joins or leaves",
@@ -30,7 +30,7 @@ const TITLES = {
 } as const;
 type Case = keyof typeof TITLES;
 const CASES = Object.keys(TITLES) as Case[];
-const PAGE = "docs/development/benchmarks.md";
+const PAGE = "docs/development/control-plane-benchmarks.md";
 const USAGE = `npm run bench:control -- [OPTION]...
   --only CASE,...         of ${CASES.join(", ")}; default: all but traffic
   --agents N              default 1000, at least ${TEAMS}; a host has room for 99 services, and each runs on two

@@ -1,0 +1,74 @@
+// Renders docs/benchmarks.md and its chart from the saved results.
+import { detailTable, resultTable } from "../table.ts";
+import { chart } from "./chart.ts";
+import type { Results } from "./results.ts";
+import { barsOf, summaryOf, ztunnelTable } from "./summary.ts";
+
+const TITLE = "CPU of two Ironmesh agents, relative to two HAProxy processes with mTLS";
+
+/** Returns the text of each file, by its path. */
+export const render = (results: Results): { readonly [path: string]: string } => ({
+  "docs/benchmarks.md": page(results),
+  "docs/images/benchmarks.svg": chart(TITLE, barsOf(results)),
+});
+
+function caveatsOf({ cases, repeated }: Results): string {
+  const absent = Object.keys(cases).filter((name) => cases[name]?.length === 0);
+  return [
+    absent.length === 0 ? "" : `\n**These cases failed or did not run:** ${absent.join(", ")}.`,
+    repeated.length === 0 ? "" : `\nThese cases come from a separate run: ${repeated.join(", ")}.`,
+  ].join("");
+}
+
+function page(results: Results): string {
+  const { date, machine, versions, loadAverage, pace } = results;
+  const { deno = [], ...cases } = results.cases;
+  const rows = Object.values(cases).flat();
+  const lines = summaryOf(results).map((line) => `- ${line}`);
+  return `# Benchmarks
+
+![${TITLE}](images/benchmarks.svg)
+
+${lines.join("\n")}
+
+## Method
+\`npm run bench\` generated this page on ${date}, from [these results](development/benchmark-results.json).
+The config server has [its own benchmarks](development/control-plane-benchmarks.md).${caveatsOf(results)}
+
+- **Machine:** ${machine}. The load average before the run was ${loadAverage.toFixed(1)}. Ratios carry over to other machines better than absolute figures do.
+- **Versions:** ${versions}.
+- **Rounds:** The contenders warm up, and then take turns of about ${pace.seconds} s. Figures are medians; the number of rounds is ${pace.rounds}. The cases of Consul, Deno and young agents have fewer.
+- **Hosts** are network namespaces. Clients and servers share one core, and both proxies share the other, with one data thread each. In rows that name cores, proxies use all of them.
+- **CPU** is the scheduler's count for all threads of the proxies, including their time in the kernel.
+- **Ironmesh** has its default settings, with the redirect, identities, metrics and request ids.
+- **HAProxy, nginx and Envoy** reuse HTTP connections, set request ids and write no access log. Pairs use TLS 1.3 and verify both certificates. Clients connect to them without a redirect.
+- **Databases and transfers** use redis-benchmark, pgbench (select only), curl, iperf3 and grpc-js. HAProxy relays them in TCP mode, with a TLS connection for each client connection.
+- **Delay and loss** come from a process between two TUN devices with an MTU of 9,000. The link with loss has a round trip of 1 ms, and drops packets in both directions.
+- **Transfers over 40 ms** open a new connection, and carry 50 MB or last 2 s. Agents can exceed the speed without a mesh, because their own connection has finished slow start.
+
+In the tables, \`ratio\` is Ironmesh's figure divided by the peer's. Where \`range\` shows the rounds' lowest and highest ratio, \`ratio\` is their median.
+\`must\` and \`goal\` are our own targets for the ratio, or for the figure if the row has no ratio. "c64" means 64 connections.
+
+## Against other proxies, and without a mesh
+${resultTable(rows.filter(({ peerName }) => peerName !== "baseline"))}
+
+## Against the baseline
+The baseline is a fixed build of Ironmesh that opens a TLS connection for each TCP connection. It gives separate runs a common scale.
+
+${resultTable(rows.filter(({ peerName }) => peerName === "baseline"))}
+
+## ztunnel
+**ztunnel was not part of this run.** Its figures come from an earlier measurement: two runs in turns with the baseline, with mTLS and one thread each.
+Both columns are CPU or memory relative to the baseline, so the comparison is an estimate. Differences within 10 % count as the same.
+
+${ztunnelTable(results)}
+
+## Under load
+${detailTable(rows)}
+
+## Under Deno
+A mesh [under Deno](operations/deno.md) takes turns with a mesh of the standard executable, which uses Bun.
+
+${resultTable(deno)}
+`;
+}
