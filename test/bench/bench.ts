@@ -74,7 +74,8 @@ async function runCase(name: string, meshctl: string, pace: Pace): Promise<Row[]
 /** The results that this run adds to, or undefined if it saves none. */
 function resultsFor(names: readonly string[], pace: Pace): Results | undefined {
   if (values.old !== undefined || values.brief) {
-    if (values.write) throw new Error("--write needs the baseline and all peers: omit --old and --brief");
+    if (values.write)
+      throw new Error("--write needs the baseline and all peers: omit --old and --brief");
     return undefined;
   }
   if (values.only === undefined) return newResults(names, pace);

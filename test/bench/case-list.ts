@@ -1,5 +1,6 @@
 // The cases of `npm run bench`, by the names that `--only` takes.
 import { arrivalCase } from "./cases/arrival-case.ts";
+import { bulkCase } from "./cases/bulk-case.ts";
 import { changeCase } from "./cases/change-case.ts";
 import { smallTcpCase } from "./cases/connection-cases.ts";
 import { consulCase } from "./cases/consul-case.ts";
@@ -9,7 +10,7 @@ import { envoyPairCase } from "./cases/envoy-pair-case.ts";
 import { edgeCase } from "./cases/gateway-case.ts";
 import { http2Case } from "./cases/http2-cases.ts";
 import { connectionsCase, idleCase } from "./cases/idle-cases.ts";
-import { bulkCase, hopCase, type Pace, pairCase } from "./cases/load-cases.ts";
+import { hopCase, type Pace, pairCase } from "./cases/load-cases.ts";
 import { pluginCase } from "./cases/plugin-case.ts";
 import { quotaCase } from "./cases/quota-case.ts";
 import { ratesCase, youngCase } from "./cases/rate-cases.ts";

@@ -81,7 +81,33 @@ export function h2load(host: HostName, uid: number, url: string, load: Http2Load
     "-D",
     `${Math.round(seconds * 1_000)}ms`,
   ];
-  const answers = h2loadAnswers(host, uid, [...shape, ...all, ...posted, url]);
+  return resultOf(h2loadAnswers(host, uid, [...shape, ...all, ...posted, url]), seconds);
+}
+
+/** Sends `count` HTTP/1.1 requests with h2load, and waits for every response. */
+export function http1Requests(
+  host: string,
+  uid: number,
+  url: string,
+  connections: number,
+  count: number,
+): LoadResult {
+  const headers = BROWSER_HEADERS.flatMap((header) => ["-H", header]);
+  const answers = h2loadAnswers(host, uid, [
+    "--h1",
+    `-c${connections}`,
+    `-n${count}`,
+    ...headers,
+    url,
+  ]);
+  if (answers.length < count)
+    throw new Error(`${url}: ${answers.length} responses to ${count} requests`);
+  const firstMs = answers.reduce((least, { startMs }) => Math.min(least, startMs), Infinity);
+  const lastMs = answers.reduce((most, { startMs, ms }) => Math.max(most, startMs + ms), 0);
+  return resultOf(answers, (lastMs - firstMs) / 1_000);
+}
+
+function resultOf(answers: ReturnType<typeof h2loadAnswers>, seconds: number): LoadResult {
   const refused = answers.filter(({ status }) => status !== 200).length;
   const sorted = answers.map(({ ms }) => ms).sort((a, b) => a - b);
   return {
@@ -103,7 +129,7 @@ export function h2loadAnswers(
   uid: number,
   args: readonly string[],
   { programs, apartSeconds } = { programs: 1, apartSeconds: 0 },
-): { readonly status: number; readonly ms: number }[] {
+): { readonly startMs: number; readonly status: number; readonly ms: number }[] {
   const logs = Array.from({ length: programs }, (_, i) => `${DIRECTORY}/h2load-${i}.log`);
   for (const log of logs) {
     writeFileSync(log, "");
@@ -115,8 +141,8 @@ export function h2loadAnswers(
   // Each line has the start time, the status and the duration in microseconds.
   const lines = logs.flatMap((log) => readFileSync(log, "latin1").split("\n").filter(Boolean));
   return lines.map((line) => {
-    const [, status, micros] = line.split("\t");
-    return { status: Number(status), ms: Number(micros) / 1_000 };
+    const [start, status, micros] = line.split("\t");
+    return { startMs: Number(start) / 1_000, status: Number(status), ms: Number(micros) / 1_000 };
   });
 }
 

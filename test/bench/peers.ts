@@ -37,7 +37,7 @@ export const HEADERS = `
 export const DEFAULTS = `
 global
   nbthread 1
-  maxconn 9000
+  maxconn 7000
 defaults
   mode http
   timeout connect 5s

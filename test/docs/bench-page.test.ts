@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { withCase } from "../bench/control/figures.ts";
 import { readFileSync } from "node:fs";
+import { withCase } from "../bench/control/figures.ts";
 import { render } from "../bench/report/page.ts";
 import { readResults } from "../bench/report/results.ts";
 import { summaryOf } from "../bench/report/summary.ts";

@@ -15,7 +15,7 @@ const AGENTS = 20;
  * A new agent JIT-compiles its code for more than a second of CPU, and twenty at once saturate the
  * machine.
  */
-const SETTLE_MS = 40_000;
+const SETTLE_MS = 20_000;
 /** The agents that already run, on hosts a and b. */
 const THERE_ALREADY = 2;
 

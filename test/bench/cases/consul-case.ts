@@ -16,14 +16,17 @@ import {
 import { CLIENT_UID, declare, type Mesh, vipOf } from "../mesh.ts";
 import { OPAQUE_PORT, PEER_BACKEND_PORT, write } from "../peers.ts";
 import type { Row } from "../table.ts";
+import { bulkRows } from "./bulk-case.ts";
 import { inTurns } from "./connection-cases.ts";
-import { bulkRows, type Contender, type Pace } from "./load-cases.ts";
+import type { Contender, Pace } from "./load-cases.ts";
 
 const API_PORT = 8500;
 const IPERF_UID = 62_305;
 /** The first port is declared to the mesh. Consul's proxy uses the second. */
 const IPERF = [9005, 9015] as const;
-const ROUNDS_MAX = 5;
+const ROUNDS_MAX = 3;
+/** Long enough that the handshakes at the start of a turn weigh little. */
+const SMALL_SECONDS = 3;
 /** For each service: the port that clients dial on a, and the port of its proxy on b. */
 const SERVICES = [
   { name: "small", at: 8051, tls: 8053, port: PEER_BACKEND_PORT },
@@ -63,7 +66,7 @@ export async function consulCase(mesh: Mesh, { rounds, ...pace }: Pace): Promise
   ];
   const bulk = await vipOf("bulk.default.mesh");
   const rows = [
-    ...smallRows(await inTurns(small, few, [])),
+    ...smallRows(await inTurns(small, { ...few, seconds: SMALL_SECONDS }, [])),
     ...bulkRows(
       "TCP mTLS pair, bulk",
       [{ name: "ironmesh", address: bulk, port: IPERF[0], pids: ours }, theirs("bulk")],

@@ -4,7 +4,7 @@ import { addressOf, answers, until } from "../hosts.ts";
 import type { Mesh } from "../mesh.ts";
 import { BACKEND_PORT, PEER_BACKEND_PORT } from "../peers.ts";
 import type { Row } from "../table.ts";
-import { byWrk, type Contender, httpRows, type Pace } from "./load-cases.ts";
+import { byCount, type Contender, httpRows, type Pace } from "./load-cases.ts";
 
 const OUTBOUND_PORT = 8461;
 const INBOUND_PORT = 8462;
@@ -34,6 +34,6 @@ export async function envoyPairCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
     },
     { name: "envoy", address: a, port: OUTBOUND_PORT, pids },
   ];
-  const load = byWrk("mTLS pair, 1 KB, c64, against Envoy", "/1k", 64);
+  const load = byCount("mTLS pair, 1 KB, c64, against Envoy", 64);
   return httpRows(load, contenders, pace, { must: 0.5, goal: 0.3 });
 }

@@ -17,7 +17,7 @@ import {
   write,
 } from "../peers.ts";
 import type { Row } from "../table.ts";
-import { type Contender, httpRows, type LoadCase, type Pace } from "./load-cases.ts";
+import { byCount, type Contender, httpRows, type LoadCase, type Pace } from "./load-cases.ts";
 
 const EDGE_PORT = { ironmesh: 8451, haproxy: 8452, envoy: 8453 } as const;
 const HTTP2_TLS_PORT = 8454;
@@ -125,10 +125,10 @@ export async function edgeCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   const [ours] = contenders;
   const keepAlive = "edge, HTTPS, 1 KB, c64";
   return [
-    ...httpRows(byWrk(keepAlive), contenders, pace, { must: 0.8, goal: 0.6 }),
+    ...httpRows(byCount(keepAlive, 64, "https"), contenders, pace, { must: 0.8, goal: 0.6 }),
     ...(ours === undefined || withEnvoy.length === 0
       ? []
-      : httpRows(byWrk(`${keepAlive}, against Envoy`), [ours, ...withEnvoy], pace, {
+      : httpRows(byCount(`${keepAlive}, against Envoy`, 64, "https"), [ours, ...withEnvoy], pace, {
           must: 0.5,
           goal: 0.35,
         })),
@@ -137,7 +137,7 @@ export async function edgeCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   ];
 }
 
-const byWrk = (name: string, headers: readonly string[] = []): LoadCase => ({
+const byWrk = (name: string, headers: readonly string[]): LoadCase => ({
   name,
   load: ({ address, port }, seconds) =>
     wrk("a", CLIENT_UID, `https://${address}:${port}/1k`, {

@@ -7,7 +7,7 @@ import { availableParallelism } from "node:os";
 import { fileURLToPath } from "node:url";
 import { cpuMicrosOf } from "../cpu.ts";
 import { BOTH_CORES, DIRECTORY, LOAD_CORE, start, until } from "../hosts.ts";
-import { median, memoryOf } from "../measure.ts";
+import { memoryOf } from "../measure.ts";
 import { AGENT_UID, agentCommand, type Mesh, restart, serving, stopAgent } from "../mesh.ts";
 import { BACKEND_PORT } from "../peers.ts";
 import type { Row } from "../table.ts";

@@ -3,9 +3,9 @@
 
 import { cpuMicros } from "../cpu.ts";
 import { addressOf } from "../hosts.ts";
-import { iperf, type LoadResult, median, memoryOf, wrk } from "../measure.ts";
+import { http1Requests, type LoadResult, median, memoryOf, wrk } from "../measure.ts";
 import { CLIENT_UID, type Mesh } from "../mesh.ts";
-import { BACKEND_PORT, BULK_PORT, HOP_PORT, IPERF_PORT, PAIR_PORT, type Peers } from "../peers.ts";
+import { BACKEND_PORT, HOP_PORT, PAIR_PORT, type Peers } from "../peers.ts";
 import type { Row } from "../table.ts";
 
 export interface Pace {
@@ -44,11 +44,10 @@ interface HttpRound extends LoadResult {
 }
 
 const CONNECTIONS = 64;
-const SIZES = [
-  ["100 B", "/100"],
+const BODIES = [
   ["1 KB", "/1k"],
+  ["64 KB", "/64k"],
 ] as const;
-const BODIES = [...SIZES, ["64 KB", "/64k"], ["1 KB chunked", "/chunked"]] as const;
 
 export function hopCase(mesh: Mesh, peers: Peers, pace: Pace, old?: Mesh): Row[] {
   const contenders: Contender[] = [
@@ -94,14 +93,9 @@ export function pairCase(mesh: Mesh, peers: Peers, pace: Pace, old?: Mesh): Row[
       pids: [old.agents.a, old.agents.b],
       host: old.site.a,
     });
-  const sizes = pace.isBrief === true ? SIZES.slice(1) : SIZES;
-  const many = sizes.flatMap(([size, path]) =>
-    httpRows(byWrk(`mTLS pair, ${size}, c64`, path, CONNECTIONS), contenders, pace, {
-      must: 0.7,
-      goal: 0.55,
-    }),
-  );
-  const few = byWrk("mTLS pair, 1 KB, c4", "/1k", 4);
+  const busy = byCount("mTLS pair, 1 KB, c64", CONNECTIONS);
+  const many = httpRows(busy, contenders, pace, { must: 0.7, goal: 0.55 });
+  const few = byCount("mTLS pair, 1 KB, c4", 4);
   return [...many, ...httpRows(few, contenders, pace, { must: 0.65, goal: 0.5 })];
 }
 
@@ -116,7 +110,25 @@ export const byWrk = (name: string, path: string, connections: number): LoadCase
     wrk(host, CLIENT_UID, `http://${address}:${port}${path}`, { connections, seconds }),
 });
 
-interface Asked {
+/**
+ * Requests 1 KB as often as the contender's previous rate allows in the time. wrk would abort its
+ * last requests, and a peer would pay for a TLS handshake to replace each aborted connection.
+ */
+export function byCount(name: string, connections: number, scheme = "http"): LoadCase {
+  const rates = new Map<string, number>();
+  return {
+    name,
+    load({ address, port, host = "a", name: who }, seconds) {
+      const count = Math.max(20 * connections, Math.round((rates.get(who) ?? 0) * seconds));
+      const url = `${scheme}://${address}:${port}/1k`;
+      const result = http1Requests(host, CLIENT_UID, url, connections, count);
+      rates.set(who, result.perSecond);
+      return result;
+    },
+  };
+}
+
+export interface Asked {
   readonly must?: number;
   readonly goal?: number;
 }
@@ -134,10 +146,13 @@ export function httpRows(
   tail: Asked = TAIL,
 ): Row[] {
   const rounds = contenders.map((): HttpRound[] => []);
-  for (let round = -1; round < pace.rounds; round++) {
+  for (const contender of contenders) {
+    const untilMs = performance.now() + warmUpOf(contender, pace) * 1_000;
+    while (performance.now() < untilMs) what.load(contender, pace.seconds);
+  }
+  for (let round = 0; round < pace.rounds; round++) {
     contenders.forEach((contender, i) => {
-      if (round < 0) what.load(contender, warmUpOf(contender, pace));
-      else rounds[i]?.push(httpRound(what, contender, pace.seconds));
+      rounds[i]?.push(httpRound(what, contender, pace.seconds));
     });
   }
   const medianOf = (i: number, key: keyof HttpRound): number =>
@@ -202,55 +217,4 @@ function httpRound(what: LoadCase, who: Contender, seconds: number): HttpRound {
   const memory = who.pids.map(memoryOf);
   const sum = (key: "rss" | "anonymous"): number => memory.reduce((all, one) => all + one[key], 0);
   return { ...load, cpu, rss: sum("rss"), anonymous: sum("anonymous") };
-}
-
-export function bulkCase(mesh: Mesh, peers: Peers, pace: Pace): Row[] {
-  const contenders: [Contender, Contender] = [
-    { name: "ironmesh", address: mesh.plain, port: IPERF_PORT, pids: [mesh.agents.a] },
-    { name: "haproxy", address: addressOf("a"), port: BULK_PORT, pids: [peers.haproxyBulk] },
-  ];
-  return bulkRows("TCP relay bulk, plaintext", contenders, pace, { must: 1.1, goal: 1.2 });
-}
-
-/** Measures iperf3 throughput through two contenders, of which the first is Ironmesh. */
-export function bulkRows(
-  name: string,
-  contenders: readonly [Contender, Contender],
-  pace: Pace,
-  asked: Asked,
-): Row[] {
-  const speeds = contenders.map((): number[] => []);
-  const costs = contenders.map((): number[] => []);
-  for (let round = -1; round < pace.rounds; round++) {
-    contenders.forEach(({ address, port, pids }, i) => {
-      const before = cpuMicros(pids);
-      const { bytes, bitsPerSecond } = iperf("a", CLIENT_UID, address, port, pace);
-      if (round < 0) return;
-      speeds[i]?.push(bitsPerSecond / 1e9);
-      costs[i]?.push((cpuMicros(pids) - before) / 1e6 / (bytes / 1e9));
-    });
-  }
-  const peerName = contenders[1].name;
-  const [ours = Number.NaN, peer = Number.NaN] = speeds.map(median);
-  const [oursCost = Number.NaN, peerCost = Number.NaN] = costs.map(median);
-  return [
-    {
-      name,
-      measure: "Gbit/s",
-      ours,
-      peer,
-      peerName,
-      ratio: ours / peer,
-      ...asked,
-      isMoreBetter: true,
-    },
-    {
-      name,
-      measure: "CPU s/GB",
-      ours: oursCost,
-      peer: peerCost,
-      peerName,
-      ratio: oursCost / peerCost,
-    },
-  ];
 }

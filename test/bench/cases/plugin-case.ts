@@ -22,8 +22,6 @@ function envoy_on_response(handle)
 end`;
 const FIRST_UID = 62_340;
 const FIRST_PORT = 8481;
-/** The agent compiles its hot code on the core that serves the requests. */
-const WARM_UP_SECONDS = 8;
 
 interface Hop {
   readonly url: string;
@@ -73,8 +71,8 @@ export async function pluginCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   });
   for (const hops of [ours, envoys])
     for (const [i, hop] of hops.entries()) await expectPlugin(hop, i !== 1);
-  for (const hop of ours) cpuOf(hop, WARM_UP_SECONDS);
-  for (const hop of [...envoys, ...ours]) cpuOf(hop, 2);
+  for (const hop of ours) cpuOf(hop, 1.5 * pace.warmUpSeconds);
+  for (const hop of [...envoys, ...ours]) cpuOf(hop, pace.seconds);
   const rounds = Array.from({ length: pace.rounds }, () =>
     [ours, envoys].map((hops) => hops.map((hop) => cpuOf(hop, pace.seconds))),
   );

@@ -68,7 +68,7 @@ export async function refusedCase(rounds: number): Promise<Row[]> {
   for (const { name } of BACKENDS) {
     await guardHost(name);
     const turns = Array.from({ length: rounds }, () => {
-      const [none = 0, plain = 0, guarded = 0] = RECEIVERS.map((host) => nanosTo(host, 0.5));
+      const [none = 0, plain = 0, guarded = 0] = RECEIVERS.map((host) => nanosTo(host, 0.2));
       return { plain: (plain - none) / 1_000, guarded: (guarded - none) / 1_000 };
     });
     const ours = median(turns.map(({ guarded }) => guarded));

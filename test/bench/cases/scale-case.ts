@@ -44,9 +44,10 @@ export async function scaleCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   });
 }
 
-function costs(url: string, pids: readonly number[], { rounds, seconds }: Pace): number[] {
+function costs(url: string, pids: readonly number[], pace: Pace): number[] {
   const found: number[] = [];
-  for (let round = -1; round < rounds; round++) {
+  for (let round = -1; round < pace.rounds; round++) {
+    const seconds = round < 0 ? pace.warmUpSeconds : pace.seconds;
     const before = cpuMicros(pids);
     const load = wrk("a", CLIENT_UID, url, { connections: CONNECTIONS, seconds });
     if (load.errors !== undefined) throw new Error(`scale: ${load.errors}`);

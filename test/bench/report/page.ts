@@ -43,6 +43,7 @@ The config server has [its own benchmarks](development/control-plane-benchmarks.
 - **Ironmesh** has its default settings, with the redirect, identities, metrics and request ids.
 - **HAProxy, nginx and Envoy** reuse HTTP connections, set request ids and write no access log. Pairs use TLS 1.3 and verify both certificates. Clients connect to them without a redirect.
 - **Databases and transfers** use redis-benchmark, pgbench (select only), curl, iperf3 and grpc-js. HAProxy relays them in TCP mode, with a TLS connection for each client connection.
+- **Opening connections** is subtracted from the CPU of persistent database connections. All other figures include it, once in each turn.
 - **Delay and loss** come from a process between two TUN devices with an MTU of 9,000. The link with loss has a round trip of 1 ms, and drops packets in both directions.
 - **Transfers over 40 ms** open a new connection, and carry 50 MB or last 2 s. Agents can exceed the speed without a mesh, because their own connection has finished slow start.
 

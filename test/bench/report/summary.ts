@@ -50,7 +50,12 @@ const estimatesOf = (results: Results) =>
 export const ztunnelTable = (results: Results): string =>
   markdownTable(
     ["case", "Ironmesh, this run", "ztunnel, earlier measurement", "Ironmesh costs"],
-    estimatesOf(results).map(({ label, ratio, range, cost }) => [label, ratio.toFixed(2), range, cost]),
+    estimatesOf(results).map(({ label, ratio, range, cost }) => [
+      label,
+      ratio.toFixed(2),
+      range,
+      cost,
+    ]),
   );
 
 const list = (items: readonly string[]): string => new Intl.ListFormat("en-GB").format(items);

@@ -9,6 +9,8 @@ import { contendersOf, NGINX } from "./apps.ts";
 import { alternate, compare, type Figures } from "./turns.ts";
 
 const CONNECTIONS = 900;
+/** More connections would exceed the `maxconn` of HAProxy. */
+const ROUNDS_MAX = 7;
 const MEMORY = "RssAnon KB";
 
 const kilobytesOf = ({ pids }: Contender): number =>
@@ -27,7 +29,7 @@ export async function memoryCase(lab: Lab, pace: Pace): Promise<Row[]> {
   const clients = [];
   for (const who of all) clients.push(await hold(who, 1));
   await settle();
-  for (let round = 0; round < pace.rounds; round++) {
+  for (let round = 0; round < Math.min(pace.rounds, ROUNDS_MAX); round++) {
     const before = all.map(kilobytesOf);
     for (const who of all) clients.push(await hold(who, CONNECTIONS));
     await settle();

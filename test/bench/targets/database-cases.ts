@@ -28,6 +28,26 @@ const nameOf = ({ connections, isReconnecting }: Load): string =>
 
 const endpoint = ({ address, port }: Contender): string[] => ["-h", address, "-p", `${port}`];
 
+/** The fewest requests of each client in a turn. */
+const leastOf = ({ isReconnecting }: Load): number => (isReconnecting === true ? 10 : 120);
+
+/**
+ * Runs `each` requests on every client, and returns the result and the CPU microseconds of one request.
+ * Opening persistent connections is measured separately and subtracted, because 50 TLS handshakes
+ * would be a seventh of a short turn.
+ */
+function costOf<T>(
+  who: Contender,
+  load: Load,
+  each: number,
+  run: (each: number) => T,
+): [T, number] {
+  const [result, micros] = withCpu(who, () => run(each));
+  if (load.isReconnecting === true) return [result, micros / each / load.connections];
+  const [, opening] = withCpu(who, () => run(1));
+  return [result, (micros - opening) / (each - 1) / load.connections];
+}
+
 /** redis-benchmark exits with an error if a connection or a command fails. */
 function redisGets(env: readonly string[], who: Contender, load: Load, count: number) {
   const shape = ["-c", `${load.connections}`, "-k", load.isReconnecting === true ? "0" : "1"];
@@ -50,9 +70,11 @@ export async function redisCase(
   // redis-benchmark requires this with `-k 0`, because the client would run out of ports.
   for (const { host = "a" } of contenders)
     runToEnd(host, ["sysctl", "-w", "net.ipv4.tcp_tw_reuse=1"], { core: LOAD_CORE });
-  const turn = counted(40 * load.connections, (who, count) => {
-    const [figures, micros] = withCpu(who, () => redisGets(env, who, load, count));
-    return { [CPU]: micros / count, [RATE]: figures[RATE] };
+  const turn = counted(leastOf(load), (who, each) => {
+    const [figures, micros] = costOf(who, load, each, (n) =>
+      redisGets(env, who, load, n * load.connections),
+    );
+    return { [CPU]: micros, [RATE]: figures[RATE] };
   });
   const series = await alternate(contenders, pace, turn);
   return compare(`Redis, ${nameOf(load)}`, series, { measure: CPU, ...target });
@@ -71,10 +93,10 @@ export async function postgresCase(lab: Lab, pace: Pace, load: Load): Promise<Ro
     runClient(who, [...env, "pgbench", ...endpoint(who), ...options]);
   for (const who of contenders) pgbench(who, "-i", "-q");
   const shape = ["-n", "-S", "-c", `${load.connections}`, ...(load.isReconnecting ? ["-C"] : [])];
-  const turn = counted(10, (who, each) => {
-    const [output, micros] = withCpu(who, () => pgbench(who, ...shape, "-t", `${each}`));
+  const turn = counted(leastOf(load), (who, each) => {
+    const [output, micros] = costOf(who, load, each, (n) => pgbench(who, ...shape, "-t", `${n}`));
     const perSecond = Number(/^tps = ([\d.]+)/m.exec(output)?.[1]);
-    return { [CPU]: micros / each / load.connections, [RATE]: perSecond };
+    return { [CPU]: micros, [RATE]: perSecond };
   });
   const series = await alternate(contenders, pace, turn);
   return compare(`PostgreSQL, ${nameOf(load)}`, series);
@@ -94,7 +116,7 @@ export async function besideBulkCase(lab: Lab, pace: Pace, isSamePort: boolean):
   const env = await unpacked(lab, "redis");
   const fill = ["setrange", "large", `${LARGE_VALUE_BYTES - 1}`, "x"];
   for (const who of contenders) runClient(who, [...env, "redis-cli", ...endpoint(who), ...fill]);
-  const small = counted(300, (who, count) => redisGets(env, who, { connections: 4 }, count));
+  const small = counted(500, (who, count) => redisGets(env, who, { connections: 4 }, count));
   const series = await alternate(contenders, pace, async (who, seconds) => {
     const command = isSamePort
       ? [...env, "redis-benchmark", ...endpoint(who), "-c", "1", "-l", "-q", "get", "large"]

@@ -12,7 +12,7 @@ import { timed } from "../support/timed.ts";
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("lossy link"));
 
 const LIMIT_MS = 170_000;
-/** Long enough for the agents to probe their idle connections. */
+/** Spans many gossip probes, some of which the link drops. */
 const IDLE_SECONDS = 25;
 /** A retry would hide a failed request. */
 const NO_RETRIES = `
@@ -44,8 +44,14 @@ async function packetsOf(host: "a" | "b", direction: "rx" | "tx"): Promise<numbe
 timed(can, "a link with a round trip of 40 ms and 3 % loss", () => {
   beforeAll(async () => {
     mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
-      const endOf = (host: "a" | "b") => ({ namespace: hosts.namespaceOf(host), address: ADDRESS[host] });
-      await impairLink(hosts.directory, [endOf("a"), endOf("b")], { roundTripMs: 40, lossPercent: 3 });
+      const endOf = (host: "a" | "b") => ({
+        namespace: hosts.namespaceOf(host),
+        address: ADDRESS[host],
+      });
+      await impairLink(hosts.directory, [endOf("a"), endOf("b")], {
+        roundTripMs: 40,
+        lossPercent: 3,
+      });
     });
     ({ env } = await PeerPrograms.unpack(mesh.hosts, undefined, /^(lib|redis|nghttp2)/));
     const redis = ["redis-server", "--protected-mode", "no", "--save", ""];
@@ -55,37 +61,50 @@ timed(can, "a link with a round trip of 40 ms and 3 % loss", () => {
   }, LIMIT_MS);
   afterAll(() => mesh?.down());
 
-  test("busy and new connections complete each call once, beside intact bulk transfers", async () => {
-    const [, , requests, sent, ...received] = await Promise.all([
-      sh("redis-benchmark -h redis -q -c 20 -n 2000 incr persistent"),
-      sh("redis-benchmark -h redis -q -c 8 -n 200 -k 0 incr new 2>&1"),
-      sh("h2load --h1 -c 20 -n 2000 http://web/size/1000"),
-      sh("seq 500000 | sha256sum"),
-      sh("seq 500000 | curl -sSf --data-binary @- http://web/mirror | sha256sum"),
-      sh(`seq 500000 | redis-cli -h redis -x set large >/dev/null
+  test(
+    "busy and new connections complete each call once, beside intact bulk transfers",
+    async () => {
+      const [, , requests, sent, ...received] = await Promise.all([
+        sh("redis-benchmark -h redis -q -c 20 -n 2000 incr persistent"),
+        sh("redis-benchmark -h redis -q -c 8 -n 200 -k 0 incr new 2>&1"),
+        sh("h2load --h1 -c 20 -n 2000 http://web/size/1000"),
+        sh("seq 500000 | sha256sum"),
+        sh("seq 500000 | curl -sSf --data-binary @- http://web/mirror | sha256sum"),
+        sh(`seq 500000 | redis-cli -h redis -x set large >/dev/null
         redis-cli -h redis get large | head -c -1 | sha256sum`),
-    ]);
-    expect(await sh("redis-cli -h redis mget persistent new")).toBe("2000\n200");
-    expect(requests).toContain("2000 succeeded, 0 failed, 0 errored");
-    expect(received).toEqual([sent, sent]);
-    // The traffic used the link, and the link dropped some of it.
-    const transmitted = await packetsOf("a", "tx");
-    expect(transmitted).toBeGreaterThan(700);
-    expect(await packetsOf("b", "rx")).toBeLessThan(transmitted * 0.99);
-  }, LIMIT_MS);
+      ]);
+      expect(await sh("redis-cli -h redis mget persistent new")).toBe("2000\n200");
+      expect(requests).toContain("2000 succeeded, 0 failed, 0 errored");
+      expect(received).toEqual([sent, sent]);
+      // The traffic used the link, and the link dropped some of it.
+      const transmitted = await packetsOf("a", "tx");
+      expect(transmitted).toBeGreaterThan(700);
+      expect(await packetsOf("b", "rx")).toBeLessThan(transmitted * 0.99);
+    },
+    LIMIT_MS,
+  );
 
-  test("idle connections and waiting calls stay open", async () => {
-    // Plain sockets, because redis-cli and curl would reconnect.
-    const twice = (target: string, request: string, lastLine: string): Promise<string> =>
-      sh(`exec 3<>/dev/tcp/${target}
+  test(
+    "idle connections and waiting calls stay open",
+    async () => {
+      // Plain sockets, because redis-cli and curl would reconnect.
+      const twice = (target: string, request: string, lastLine: string): Promise<string> =>
+        sh(`exec 3<>/dev/tcp/${target}
         call() { printf '${request}' >&3; sed -un '1p; /${lastLine}/q' <&3 | tr -d '\\r'; }
         call; sleep ${IDLE_SECONDS}; call`);
-    const outputs = await Promise.all([
-      twice("redis/6379", "PING\\r\\n", "PONG"),
-      twice("web/80", "HEAD /size/1 HTTP/1.1\\r\\nhost: web\\r\\n\\r\\n", "^.$"),
-      sh(`redis-cli -h redis --no-raw blpop absent ${IDLE_SECONDS}`),
-      sh(`curl -sSf http://web/slow/${IDLE_SECONDS * 1_000}`),
-    ]);
-    expect(outputs).toEqual(["+PONG\n+PONG", "HTTP/1.1 200 OK\nHTTP/1.1 200 OK", "(nil)", "slow"]);
-  }, LIMIT_MS);
+      const outputs = await Promise.all([
+        twice("redis/6379", "PING\\r\\n", "PONG"),
+        twice("web/80", "HEAD /size/1 HTTP/1.1\\r\\nhost: web\\r\\n\\r\\n", "^.$"),
+        sh(`redis-cli -h redis --no-raw blpop absent ${IDLE_SECONDS}`),
+        sh(`curl -sSf http://web/slow/${IDLE_SECONDS * 1_000}`),
+      ]);
+      expect(outputs).toEqual([
+        "+PONG\n+PONG",
+        "HTTP/1.1 200 OK\nHTTP/1.1 200 OK",
+        "(nil)",
+        "slow",
+      ]);
+    },
+    LIMIT_MS,
+  );
 });
