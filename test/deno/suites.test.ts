@@ -79,6 +79,7 @@ function underDeno(deno: string): void {
   test("the loop, TCP with and without io_uring, and addresses pass their own suites", () => {
     const files = [
       "loop/loop",
+      "loop/wakeup-timer",
       "tcp/tcp",
       "loop/uring",
       "loop/address",

@@ -17,12 +17,23 @@ export const isIpv6Text = (text: string): boolean => ipFamily(text) === 6;
  * zeros.
  */
 export function parseIpv4(text: string): readonly number[] | undefined {
-  const parts = text.split(".");
-  if (parts.length !== 4) return undefined;
-  return parts.every((part) => /^(?:0|[1-9]\d{0,2})$/.test(part) && Number(part) <= 255)
-    ? parts.map(Number)
-    : undefined;
+  const octets = [0, 0, 0, 0];
+  let at = 0;
+  for (let i = 0; i < 4; i++) {
+    if (i > 0 && text[at++] !== ".") return undefined;
+    const start = at;
+    let octet = 0;
+    while (at < text.length && isDigit(text.charCodeAt(at)))
+      octet = 10 * octet + text.charCodeAt(at++) - ZERO;
+    const hasLeadingZero = at - start > 1 && text[start] === "0";
+    if (at === start || hasLeadingZero || octet > 255) return undefined;
+    octets[i] = octet;
+  }
+  return at === text.length ? octets : undefined;
 }
+
+const ZERO = 48;
+const isDigit = (code: number): boolean => code >= ZERO && code <= ZERO + 9;
 
 /**
  * Returns the eight groups, or undefined if invalid. The last two may be written as an IPv4 address

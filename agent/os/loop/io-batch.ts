@@ -9,6 +9,7 @@
 // or when their buffer is full.
 
 import { assert } from "../../base/assert.ts";
+import { clearArray } from "../../base/clear-array.ts";
 import { copyBytes } from "../../base/copy-bytes.ts";
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import type { Arena } from "../sys/ffi.ts";
@@ -147,7 +148,7 @@ export class IoBatch {
     }
     for (let i = 0; i < count; i++) this.#settle(i);
     if (isPoisoned) this.#arena.bytes.fill(POISON, this.#sendsAt, this.#end);
-    senders.length = 0;
+    clearArray(senders);
     this.#end = this.#sendsAt;
   }
 

@@ -5,6 +5,7 @@
 // iteration of its loop.
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { createServer } from "node:net";
+import { clearArray } from "../../base/clear-array.ts";
 import type { Clock } from "../../base/clock.ts";
 import { TimerWheel } from "../../base/timer-wheel.ts";
 import { readSocketTable } from "../../io/socket-table.ts";
@@ -28,6 +29,7 @@ import type { LoopDescriptors } from "./leaked-fds.ts";
 import type { Scratch } from "./shared-socket.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
 import { WakeupCoalescer } from "./wakeup-coalescing.ts";
+import { WakeupTimer } from "./wakeup-timer.ts";
 
 /**
  * Size of the arena; its regions follow as offsets. Kept small, because it counts as JavaScript
@@ -128,6 +130,7 @@ export class Loop implements Clock {
   readonly #receivers: Receiver[] = [];
   readonly #senders: { run(): void }[] = [];
   readonly #epoll: number;
+  readonly #timer: WakeupTimer | undefined;
   #runtimeEpoll = -1;
   readonly #watchers: (Watcher | undefined)[] = [];
   /**
@@ -204,6 +207,8 @@ export class Loop implements Clock {
     this.libc.prctl(PR_SET_TIMERSLACK, 1, 0, 0, 0); // otherwise a poll delay would last up to 50 us longer
     if (usesUring) this.batch = IoBatch.open(this.arena, BATCH_AT, this.libc, this.errno);
     this.wheel = new TimerWheel(() => this.#now);
+    const timer = new WakeupTimer(this.libc, this.scratch);
+    if (timer.fd >= 0 && this.watch(timer.fd, timer)) this.#timer = timer;
   }
 
   /** The descriptors to close if this thread dies. */
@@ -295,7 +300,7 @@ export class Loop implements Clock {
     this.batch?.run();
     const senders = this.#senders;
     for (let i = 0; i < senders.length; i++) this.#runSender(senders[i]);
-    senders.length = 0;
+    clearArray(senders);
   }
   /** Catches exceptions, so that one failing sender does not block the others. */
   #runSender(sender: { run(): void } | undefined): void {
@@ -422,7 +427,7 @@ export class Loop implements Clock {
       const fd = words[word + DATA_WORD] as number;
       if (fd === this.#runtimeEpoll) isRuntimeReady = true;
       else if (words[word + DATA_WORD + 1] === this.#generations[fd])
-        this.#dispatch(this.#watchers[fd], words[word] as number);
+        this.#dispatch(this.#watchers[fd], words[word] as number, count);
     }
     this.#receive();
     if (count > 0) {
@@ -445,7 +450,8 @@ export class Loop implements Clock {
     for (;;) {
       const dueMs = upkeep === undefined ? untilMs : Math.min(untilMs, upkeep.dueMs);
       const sleepMs = Math.max(0, Math.ceil(dueMs - this.#now));
-      const count = libc.epoll_wait(this.#epoll, events, EVENTS_MAX, sleepMs);
+      const waitMs = this.#timer?.timeoutFor(this.#now, sleepMs) ?? sleepMs;
+      const count = libc.epoll_wait(this.#epoll, events, EVENTS_MAX, waitMs);
       this.#now = this.#clockMs();
       if (upkeep !== undefined && this.#now >= upkeep.dueMs) {
         upkeep.run();
@@ -458,8 +464,9 @@ export class Loop implements Clock {
     }
   }
 
-  #dispatch(watcher: Watcher | undefined, events: number): void {
-    const receiver = this.batch && watcher?.receiverFor?.(events);
+  /** `count` is the number of events in this iteration. A batch of one costs more than recv(). */
+  #dispatch(watcher: Watcher | undefined, events: number, count: number): void {
+    const receiver = count > 1 ? this.batch && watcher?.receiverFor?.(events) : undefined;
     if (receiver === undefined) this.#wake(watcher, events);
     else if (this.#receivers.push(receiver) === RECEIVES_MAX) this.#receive();
   }
@@ -468,7 +475,7 @@ export class Loop implements Clock {
     const receivers = this.#receivers;
     if (receivers.length === 0) return;
     this.batch?.receive(receivers, this.onBug);
-    receivers.length = 0;
+    clearArray(receivers);
     this.onProgress();
   }
 
@@ -489,7 +496,7 @@ export class Loop implements Clock {
     const count = Math.min(now.length, TASKS_PER_ITERATION_MAX);
     for (let i = count; i < now.length; i++) this.#again.push(now[i] as Watcher);
     for (let i = 0; i < count; i++) this.#wake(now[i], 0);
-    now.length = 0;
+    clearArray(now);
     this.#spare = now;
   }
 

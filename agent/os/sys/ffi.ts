@@ -81,7 +81,7 @@ export function openLibrary<S extends Record<string, string>>(
  */
 export interface ThreadResources {
   readonly mappings: readonly { readonly at: number; readonly bytes: number }[];
-  /** Descriptors that are not in the thread's epoll set. */
+  /** Descriptors other than the sockets in the thread's epoll set. */
   readonly descriptors: readonly number[];
 }
 const mapped: { at: number; bytes: number }[] = [];
@@ -91,7 +91,7 @@ export const threadResources = (): ThreadResources => ({
   mappings: mapped,
   descriptors: [...opened],
 });
-/** Records a descriptor that this thread keeps outside its epoll set, and returns it. */
+/** Records a descriptor for ThreadResources, and returns it. */
 export function ownedByThread(fd: number): number {
   if (fd >= 0) opened.add(fd);
   return fd;

@@ -31,6 +31,8 @@ const open = () =>
     getpeername: "i32 i32 at at",
     epoll_create1: "i32 i32",
     epoll_ctl: "i32 i32 i32 i32 at",
+    timerfd_create: "i32 i32 i32",
+    timerfd_settime: "i32 i32 i32 at at",
     epoll_wait: "i32 i32 at i32 i32",
     clock_gettime: "i32 i32 at",
     prctl: "i32 i32 at at at at",
