@@ -20,6 +20,7 @@ import type { Lab } from "./lab.ts";
 import type { Row } from "./table.ts";
 import { memoryCase, startCase } from "./targets/agent-cases.ts";
 import { besideBulkCase, lossCase, postgresCase, redisCase } from "./targets/database-cases.ts";
+import { http2LinkCase } from "./targets/http2-link-case.ts";
 import { tracesCase } from "./targets/traces-case.ts";
 import { downloadCase, iperfCase, longLinkCase } from "./targets/transfer-cases.ts";
 
@@ -39,6 +40,7 @@ export const TARGET_CASES: Cases = {
   iperf: iperfCase,
   "long-http": (lab, pace) => longLinkCase(lab, pace, "HTTP"),
   "long-grpc": (lab, pace) => longLinkCase(lab, pace, "gRPC"),
+  "long-http2": http2LinkCase,
   "long-tcp": (lab, pace) => longLinkCase(lab, pace, "TCP"),
   traces: tracesCase,
   "p99-same-port": (lab, pace) => besideBulkCase(lab, pace, true),
