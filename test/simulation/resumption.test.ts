@@ -32,21 +32,21 @@ class Direction {
     this.from = from;
     this.to = to;
     this.#salt = salt;
-    to.onText = () => {
-      const text = to.take();
-      for (let at = 0; at < text.length; at++)
-        this.isCorrupt ||= text.charCodeAt(at) !== byteAt(salt, this.received++);
+    to.onData = (_, bytes, start, end) => {
+      for (let at = start; at < end; at++)
+        this.isCorrupt ||= bytes[at] !== byteAt(salt, this.received++);
     };
   }
 
-  act(random: Random): void {
+  act(random: Random, bytesMax: number): void {
     const choice = random.unit();
     if (choice < 0.1) this.to.stream?.pause();
     else if (choice < 0.3) this.to.stream?.resume();
     else if (choice < 0.32) this.end();
     else if (!this.isEnded) {
-      const length = 1 + below(random, choice < 0.8 ? 40 : 6_000);
-      this.from.send(Uint8Array.from({ length }, () => byteAt(this.#salt, this.sent++)));
+      const bytes = new Uint8Array(1 + below(random, choice < 0.8 ? 40 : bytesMax));
+      for (let at = 0; at < bytes.length; at++) bytes[at] = byteAt(this.#salt, this.sent++);
+      this.from.send(bytes);
     }
   }
 
@@ -72,29 +72,44 @@ function replace(host: MovingHost, random: Random, kills: boolean): void {
   else if (host.isSettled) host.restart(below(random, 500));
 }
 
-function setUp(seed: number): { mesh: MovingMesh; directions: readonly Direction[] } {
+function setUp(
+  seed: number,
+  isBulk: boolean,
+): { mesh: MovingMesh; directions: readonly Direction[] } {
   const isHttp = seed % 3 === 0;
-  const network = { splits: true, windowBytes: seed % 2 ? 700 : 8_192, latencyMs: 1 + (seed % 5) };
-  const mesh = new MovingMesh({ seed, network, protocol: isHttp ? "http" : "tcp" });
+  const windowBytes = (seed % 2 ? 700 : 8_192) * (isBulk ? 100 : 1);
+  const network = { splits: true, windowBytes, latencyMs: 1 + (seed % 5) };
+  const mesh = new MovingMesh({
+    seed,
+    network,
+    threads: isBulk ? 1 : 2,
+    protocol: isHttp ? "http" : "tcp",
+  });
   const between = isHttp ? "websocket" : "mesh";
   const kinds: readonly Kind[] = [between, between, between, "outsider", "stranger"];
-  const directions = kinds.flatMap((kind, at) => {
+  const directions = kinds.slice(0, isBulk ? 3 : undefined).flatMap((kind, at) => {
     const { client, app } = mesh.connect(kind);
     return [new Direction(client, app, 1_000 * at), new Direction(app, client, 777 + at)];
   });
   return { mesh, directions };
 }
 
-function run(seed: number, kills: boolean): { outcomes: string[]; mesh: MovingMesh } {
-  const { mesh, directions } = setUp(seed);
+/** `isBulk`: the streams share a session, and send enough to fill their windows and be isolated. */
+function run(
+  seed: number,
+  kills: boolean,
+  isBulk = false,
+): { outcomes: string[]; mesh: MovingMesh } {
+  const { mesh, directions } = setUp(seed, isBulk);
   const { random } = mesh.fabric;
   const replaceSome = (chance: number): void => {
     for (const host of mesh.hosts) if (random.unit() < chance) replace(host, random, kills);
   };
-  const chance = kills ? 0.03 : 0.2;
+  const bytesMax = isBulk ? 1_500_000 : 6_000;
+  const chance = kills || isBulk ? 0.03 : 0.2;
   if (kills) mesh.pass(3_500);
   for (let step = 0; step < STEPS; step++) {
-    for (const direction of directions) if (random.unit() < 0.3) direction.act(random);
+    for (const direction of directions) if (random.unit() < 0.3) direction.act(random, bytesMax);
     mesh.pass(random.unit() * 8);
     replaceSome(chance);
     mesh.pass(random.unit() < 0.15 ? below(random, 2_500) : random.unit() * 10);
@@ -134,6 +149,20 @@ test("after kills each direction is complete or reset, never corrupt and never l
     for (const outcome of outcomes) seen.add(outcome);
   }
   expect([...seen].sort()).toEqual(["reset", "whole"]);
+});
+
+test.each([
+  ["upgrades and restarts", false, ["whole"]],
+  ["kills", true, ["whole", "reset"]],
+])("bulk transfers that are isolated during %s stay intact", (_, kills, allowed) => {
+  let isolated = 0;
+  for (let seed = FIRST; seed < FIRST + SEEDS / 3; seed++) {
+    const { outcomes, mesh } = run(seed, kills, true);
+    const bad = outcomes.filter((outcome) => !allowed.some((one) => one === outcome));
+    expect({ seed, bad, leftovers: mesh.leftovers }).toEqual({ seed, bad: [], leftovers: 0 });
+    isolated += mesh.caller.dedicatedDials;
+  }
+  expect(isolated).toBeGreaterThan(0);
 });
 
 test("a stalled tunnel whose mux session was killed neither spins its thread nor hangs", () => {

@@ -261,6 +261,7 @@ export class Host {
   readonly #metrics: SeriesTable;
   readonly #accessLog: AccessLog;
   readonly #verifications: Promise<boolean>[] = [];
+  readonly muxBudget = new TestWindowBudget();
   readonly streams: MuxPool;
   readonly tunnels: HboneDialer;
   readonly mover: RelayMover;
@@ -305,6 +306,7 @@ export class Host {
       { alpns, sessionAlpn: MESH_ALPN_STREAMS },
       {
         ...muxDeps(process?.network ?? this.network, fabric.clock),
+        budget: this.muxBudget,
         bug: (error) => bugs.push(error),
         refuse: (stream) => this.plane.refuse(stream, "connection_limit", {}),
         onStream: (stream) => this.plane.acceptMesh(stream),

@@ -90,6 +90,7 @@ class AgentProcess {
       dial: (target, handler) => {
         if (this.#isDead) return new MemoryStream(fabric, network, IGNORE);
         const dialled = network.dial(target, handler);
+        if (target.is === "mesh" && target.dedicatedTo !== undefined) this.#host.dedicatedDials++;
         if (target.is === "mesh") return this.track(dialled);
         const socket = this.own(this.#host.open(dialled));
         socket.handler = handler;
@@ -152,6 +153,8 @@ export class MovingHost {
   threadCount = 2;
   parkedMax = 1_000;
   resumed = 0;
+  /** Sessions that were dialled for an isolated bulk transfer. */
+  dedicatedDials = 0;
   #current: AgentProcess | undefined;
   /** Processes that were replaced by an upgrade. */
   #old: AgentProcess[] = [];

@@ -122,13 +122,14 @@ export class MovingMesh {
   }
 
   /**
-   * Relays, parked records and stored descriptors that the live processes still hold.
+   * Relays, window bytes, parked records and stored descriptors that the live processes still hold.
    */
   get leftovers(): number {
     return this.hosts.reduce((sum, { processes, store }) => {
       const { threads = [], parked } = processes.at(-1) ?? {};
       const held = threads.map(
-        ({ plane, mover }) => plane.openConnections + (mover?.isDrained === false ? 1 : 0),
+        ({ plane, mover, muxBudget }) =>
+          plane.openConnections + muxBudget.used + (mover?.isDrained === false ? 1 : 0),
       );
       return held.reduce((a, b) => a + b, sum + store.size + (parked?.size ?? 0));
     }, 0);

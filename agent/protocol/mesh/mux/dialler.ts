@@ -20,8 +20,11 @@ const STREAMS_PER_SESSION = 256;
 const TAKES_MEANWHILE = 32;
 /** Idle timeout of a dialled session without streams. */
 const IDLE_MS = 60_000;
-/** Connect timeout of a session that was dialled ahead, with no stream waiting for it. */
-const AHEAD_MS = 5_000;
+/**
+ * A session that has not connected in this time takes no new streams, and ends with its last one.
+ * Steady arrivals would otherwise keep it waiting in TCP's backoff after its peer has recovered.
+ */
+const CONNECT_MS = 5_000;
 /** Time for the peer of a closing session to read the rest. */
 const CLOSE_MS = 30_000;
 
@@ -44,7 +47,7 @@ interface Group {
 }
 
 export class MuxDialler {
-  /** All sessions, including retired ones. Those without streams have a timeout. */
+  /** All sessions, including retired ones. Connecting and empty ones have a timeout. */
   readonly sessions = new Map<MuxSession, Timer | undefined>();
   readonly #sessionAlpn: string;
   readonly #deps: MuxDiallerDeps & MuxSessionDeps;
@@ -58,7 +61,7 @@ export class MuxDialler {
   /** Adds the stream to a session, and returns that session. */
   add(stream: MuxStream, target: MeshTarget): MuxSession {
     const session = this.#sessionIn(this.#groupFor(target, stream.type === "tcp"));
-    if (session.streamCount === 0) this.#setTimeout(session, undefined);
+    if (session.streamCount === 0 && !session.isConnecting) this.#setTimeout(session, undefined);
     session.add(stream);
     return session;
   }
@@ -128,6 +131,7 @@ export class MuxDialler {
       onOpen: (session) => {
         settled();
         if (session.streamCount === 0) this.#onEmpty(session);
+        else this.#setTimeout(session, undefined);
       },
       onRetired: (session) => {
         leave(session);
@@ -148,7 +152,7 @@ export class MuxDialler {
     };
     const session = new MuxSession(this.#deps, events, target);
     sessions.push(session);
-    this.#setTimeout(session, AHEAD_MS);
+    this.#setTimeout(session, CONNECT_MS);
     session.connection = this.#deps.network.dial({ ...target, alpn: this.#sessionAlpn }, session);
     return session;
   }
@@ -156,16 +160,17 @@ export class MuxDialler {
   #onEmpty(session: MuxSession): void {
     if (session.isConnecting) session.reset();
     else if (session.retirement === "none")
-      this.#setTimeout(session, session.target?.dedicatedTo === undefined ? IDLE_MS : AHEAD_MS);
+      this.#setTimeout(session, session.target?.dedicatedTo === undefined ? IDLE_MS : CONNECT_MS);
     else {
       this.#setTimeout(session, CLOSE_MS);
       session.close();
     }
   }
 
-  /** At the timeout a session is retired, or reset if it was retired before. */
+  /** At the timeout a session is retired, or reset if it is closing. */
   #setTimeout(session: MuxSession, ms: number | undefined): void {
-    const expire = (): void => (session.retirement === "none" ? session.retire() : session.reset());
+    const expire = (): void =>
+      session.retirement === "none" || session.isConnecting ? session.retire() : session.reset();
     this.sessions.get(session)?.cancel();
     this.sessions.set(session, ms === undefined ? undefined : this.#deps.timers.after(ms, expire));
   }

@@ -242,7 +242,7 @@ test("garbage at any split resets the connection and never throws", () => {
   );
 });
 
-test("a peer that provokes resets without reading them is disconnected before they pile up", () => {
+test("a peer that provokes replies without reading them is disconnected before they pile up", () => {
   const w = streamWorld(11, false);
   w.serve((stream) => stream.close());
   let closeReason: CloseReason | undefined;
@@ -262,8 +262,8 @@ test("a peer that provokes resets without reading them is disconnected before th
       at += raw.write(bytes, at, bytes.length);
   };
   sendAll(openFrame(1, "http"));
-  const one = [0, 0, 1, 2, 0, 0, 0, 1, 7]; // One data byte for a closed stream.
-  const many = Uint8Array.from({ length: 9_000 }, (_, i) => one[i % 9] ?? 0);
+  const one = [0, 0, 0, 11, 0, 0, 0, 1]; // A ping for a closed stream.
+  const many = Uint8Array.from({ length: 9_000 }, (_, i) => one[i % 8] ?? 0);
   for (let round = 0; round < 100 && closeReason === undefined; round++) sendAll(many);
   expect(closeReason?.is).toBe("failed");
 });

@@ -27,7 +27,10 @@ import { FrameWriter } from "./frame-writer.ts";
 import { SessionPing } from "./session-ping.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";
 
-/** Maximum concurrent streams. Further ones are reset. */
+/**
+ * Maximum concurrent streams, and new streams in one read. A stream that is reset at once has still
+ * cost a socket, which stays open until the loop iteration ends. Further streams are refused.
+ */
 export const STREAMS_MAX = 1_024;
 /** A session is replaced at this stream id, long before ids overflow. */
 const LAST_ID = 2 ** 30;
@@ -73,6 +76,10 @@ export class MuxSession implements StreamHandler, FrameEvents {
   readonly #peers: Partial<Record<StreamType, MeshPeer>> = {};
   #state: "connecting" | "open" | "closing" | "over" = "connecting";
   #lastId = 0;
+  #opensInRead = 0;
+  /** Closed streams whose late frames have got a reset. One for each frame could overflow the writer. */
+  readonly #resetIds = new Set<number>();
+  #hasPeerRetired = false;
   /** The stream whose payload is being read. Undefined if the payload is discarded. */
   #reading: MuxStream | undefined;
   #toleratesLoss = false;
@@ -234,6 +241,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   }
 
   onData(_connection: Stream, bytes: Uint8Array, start: number, end: number): void {
+    this.#opensInRead = 0;
     try {
       if (!this.#reader.read(bytes, start, end)) this.reset("EPROTO");
     } catch (error) {
@@ -282,15 +290,20 @@ export class MuxSession implements StreamHandler, FrameEvents {
   // The methods below return false on a protocol error.
 
   #onFrameOfClosed(kind: FrameKind, id: number): boolean {
-    if (kind === FRAME.data || kind === FRAME.pause) this.writer.writeControl(FRAME.reset, id);
+    if (kind === FRAME.ping) this.writer.writeControl(FRAME.pong, id);
+    else if ((kind === FRAME.data || kind === FRAME.pause) && !this.#resetIds.has(id)) {
+      if (this.#resetIds.size >= STREAMS_MAX) this.#resetIds.clear();
+      this.#resetIds.add(id);
+      this.writer.writeControl(FRAME.reset, id);
+    }
     return id <= this.#lastId;
   }
 
   #onPeerOpen(id: number, type: StreamType | undefined, resume?: Resume): boolean {
     if (type === undefined || id <= this.#lastId || this.retirement === "retired") return false;
     this.#lastId = id;
-    if (this.#streams.size >= STREAMS_MAX) {
-      this.writer.writeControl(FRAME.reset, id);
+    if (this.#streams.size >= STREAMS_MAX || ++this.#opensInRead > STREAMS_MAX) {
+      this.writer.writeControl(resume === undefined ? FRAME.reset : FRAME.decline, id);
       return true;
     }
     const stream = new MuxStream(type, this.#deps, IGNORE, true);
@@ -311,7 +324,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
     } else if (kind === FRAME.secret && this.secret === undefined)
       this.secret = Uint8Array.from(bytes.subarray(at, at + SECRET_BYTES));
     else if (kind === FRAME.retired && this.retirement === "asked") this.retirement = "retired";
-    else if (kind === FRAME.retire) {
+    else if (kind === FRAME.retire && !this.#hasPeerRetired) {
+      this.#hasPeerRetired = true;
       this.retire();
       // Deferred, so that it follows the `open` frames of this loop iteration.
       this.#deps.soon(() => this.writer.writeControl(FRAME.retired, 0));

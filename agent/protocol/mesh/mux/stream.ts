@@ -78,6 +78,7 @@ export class MuxStream implements Stream {
   #session: ParentSession | undefined;
   #state: "queued" | "awaiting" | "open" | "closed";
   #sendCredit = WINDOW_BYTES;
+  #isWriteBlocked = false;
   #owesPong = false;
   /** The error code to report once the buffered data has been delivered. */
   #pendingError: string | undefined;
@@ -129,12 +130,17 @@ export class MuxStream implements Stream {
   // ---- Stream interface, for the owner
 
   write(bytes: Uint8Array, start: number, end: number): number {
-    if (this.#state !== "open" || this.ownEnd !== "none" || this.isSuspended || this.id === 0)
+    if (this.#state !== "open" || this.ownEnd !== "none" || this.isSuspended || this.id === 0) {
+      this.#isWriteBlocked = true;
+      const code = this.#pendingError;
+      if (code !== undefined && this.isOpaque) this.deps.soon(() => this.#die(code));
       return 0;
+    }
     const { writer } = this.#session as ParentSession;
     const allowed = Math.min(end - start, this.#sendCredit);
     const written = writer.writeData(this, bytes, start, start + allowed);
     this.#sendCredit -= written;
+    this.#isWriteBlocked = written < end - start;
     this.sent += written;
     this.writtenMs = this.deps.clock.nowMs();
     return written;
@@ -179,6 +185,7 @@ export class MuxStream implements Stream {
 
   /** Like closing a socket: half-closes, and unread or further data from the peer gets a reset. */
   close(): void {
+    this.#sendPong();
     this.endWrite();
     const isInOrder = this.ownEnd === "sent" && this.receiver.bufferedBytes === 0;
     this.closeWith(isInOrder ? undefined : FRAME.reset);
@@ -220,8 +227,7 @@ export class MuxStream implements Stream {
     const { receiver } = this;
     receiver.catchUp();
     if (receiver.isBuffering || this.#state !== "open") return;
-    if (this.#owesPong) this.sendFrame(FRAME.pong);
-    this.#owesPong = false;
+    this.#sendPong();
     if (receiver.end === "pending") {
       receiver.end = "delivered";
       this.handler.onEnd(this);
@@ -257,11 +263,17 @@ export class MuxStream implements Stream {
     this.id = 0;
   }
 
-  /** A TCP stream drops its unread bytes as a socket does, unless their end has arrived. */
+  /**
+   * A TCP stream drops its unread bytes as a socket does, unless their end has arrived. A write
+   * fails even then, because a program that is blocked in it would never read them.
+   */
   fail(code: string): void {
     const { end, bufferedBytes } = this.receiver;
     this.detach();
-    if (end === "pending" || (bufferedBytes > 0 && !this.isOpaque)) this.#pendingError = code;
+    const isBlocked =
+      this.ownEnd === "none" && (this.#isWriteBlocked || this.isSuspended || this.awaitsPong);
+    if (this.isOpaque ? end === "pending" && !isBlocked : end === "pending" || bufferedBytes > 0)
+      this.#pendingError = code;
     else this.#die(code);
   }
 
@@ -383,6 +395,11 @@ export class MuxStream implements Stream {
     if (this.#resumption?.onReset() === true) return;
     const isUnprocessed = this.type === "tcp" && this.isUnprocessed && this.receiver.received === 0;
     this.fail(isUnprocessed ? UNPROCESSED : "ECONNRESET");
+  }
+
+  #sendPong(): void {
+    if (this.#owesPong) this.sendFrame(FRAME.pong);
+    this.#owesPong = false;
   }
 
   #sendEnd(): void {
