@@ -91,6 +91,9 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
   get canPark(): boolean {
     return this.#relay.canMove;
   }
+  get isNearLimit(): boolean {
+    return this.context.shares.isScarce;
+  }
   park(): void {
     this.runProtected(() => this.#relay.park());
   }

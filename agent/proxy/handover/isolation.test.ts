@@ -53,6 +53,14 @@ test("a bulk transfer stays where it is if the peer cannot move it", () => {
   expect(mesh.caller.resumed).toBe(0);
 });
 
+test("a bulk transfer stays where it is if the peer's connection limit could refuse its return", () => {
+  const mesh = new MovingMesh({ threads: 1, config: { connectionsMax: 2 } });
+  transfer(mesh, "client", (step) => {
+    if (step === 1) mesh.connect("outsider").client.send("uses the reserve");
+  });
+  expect(mesh.caller.resumed).toBe(0);
+});
+
 test("an upgrade of either agent around the move loses no byte", () => {
   for (let at = 52; at < 68; at++) {
     const mesh = meshOf();

@@ -37,7 +37,7 @@ const COMMON = [
   checkpointed,
 ];
 const LIKELY: Readonly<Record<Role, readonly FrameKind[]>> = {
-  dialler: [...COMMON, FRAME.ping, FRAME.resume],
+  dialler: [...COMMON, FRAME.isolate, FRAME.ping, FRAME.resume],
   acceptor: [...COMMON, FRAME.isolate, FRAME.unprocessed, FRAME.appReset],
 };
 
@@ -136,7 +136,7 @@ export class RandomMuxPeer {
     if (kind === FRAME.open || kind === FRAME.resume || (kind === FRAME.accept && stream.isResumed))
       this.#send(stream, FRAME.accept);
     else if (kind === FRAME.ping) this.#send(stream, FRAME.pong);
-    else if (kind === pause) {
+    else if (kind === pause || kind === FRAME.isolate) {
       this.#send(stream, pause);
       if (this.#role === "dialler") this.#send(stream, FRAME.resume);
     }

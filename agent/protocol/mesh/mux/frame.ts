@@ -41,7 +41,10 @@ export const FRAME = {
   resume: 16,
   /** The reply to `resume` if no such stream waits. */
   unknown: 17,
-  /** The stream delays others. Please pause it, and resume it in a session of its own. */
+  /**
+   * The stream delays others. The accepting end asks to move it to a session of its own. From the
+   * dialling end, this is the `pause` for that move.
+   */
   isolate: 18,
 
   /** Payload: SECRET_BYTES random bytes, with which the session's streams can be resumed. */
@@ -98,7 +101,7 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.decline]: { from: "acceptor" },
   [FRAME.resume]: { bytes: RESUME_BYTES, from: "dialler" },
   [FRAME.unknown]: { from: "acceptor" },
-  [FRAME.isolate]: { from: "acceptor" },
+  [FRAME.isolate]: {},
   [FRAME.secret]: { bytes: SECRET_BYTES, from: "dialler", isOfSession: true },
   [FRAME.retire]: { from: "acceptor", isOfSession: true },
   [FRAME.retired]: { from: "dialler", isOfSession: true },

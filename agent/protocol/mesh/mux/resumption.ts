@@ -133,7 +133,7 @@ export class Resumption<Request extends Stream> implements Movable {
   prepareMove(): boolean {
     const stream = this.#stream;
     this.#isLeaving = true;
-    if (this.#skips-- <= 0) this.#pause();
+    if (this.#skips-- <= 0) this.#pause(FRAME.pause);
     return !stream.isAttached;
   }
 
@@ -162,7 +162,7 @@ export class Resumption<Request extends Stream> implements Movable {
   /** Returns false on a protocol error. */
   onFrame(kind: FrameKind): boolean {
     if (kind === FRAME.checkpointed) this.#isPeerCheckpointed = true;
-    else if (kind === FRAME.isolate) this.#isolate();
+    else if (kind === FRAME.isolate) this.#onPeerIsolate();
     else if (kind === FRAME.pause) this.#onPeerPause();
     else if (kind === FRAME.accept && this.#state === "confirming") this.#flow();
     else if (kind === FRAME.decline && this.#state === "pausing") {
@@ -213,13 +213,20 @@ export class Resumption<Request extends Stream> implements Movable {
     const { deps, resumeId, isAttached } = this.#stream;
     if (this.#target === undefined || this.#target.dedicatedTo !== undefined || !isAttached) return;
     this.#target = { ...this.#target, dedicatedTo: resumeId };
-    deps.preconnect(this.#target, () => this.#pause());
+    deps.preconnect(this.#target, () => this.#pause(FRAME.isolate));
   }
 
-  #pause(): void {
+  #pause(kind: FrameKind): void {
     if (!this.#stream.isAttached || this.#state !== "flowing") return;
-    this.#stream.sendFrame(FRAME.pause);
+    this.#stream.sendFrame(kind);
     this.#suspend("pausing");
+  }
+
+  /** The move is optional, so it must not put the relay at risk. */
+  #onPeerIsolate(): void {
+    if (this.#target !== undefined) this.#isolate();
+    else if (this.#state === "pausing" || this.#owner?.isNearLimit === false) this.#onPeerPause();
+    else this.#stream.sendFrame(FRAME.decline);
   }
 
   #onPeerPause(): void {

@@ -290,8 +290,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
   // The methods below return false on a protocol error.
 
   #onFrameOfClosed(kind: FrameKind, id: number): boolean {
+    const needsReset = kind === FRAME.data || kind === FRAME.pause || kind === FRAME.isolate;
     if (kind === FRAME.ping) this.writer.writeControl(FRAME.pong, id);
-    else if ((kind === FRAME.data || kind === FRAME.pause) && !this.#resetIds.has(id)) {
+    else if (needsReset && !this.#resetIds.has(id)) {
       if (this.#resetIds.size >= STREAMS_MAX) this.#resetIds.clear();
       this.#resetIds.add(id);
       this.writer.writeControl(FRAME.reset, id);
