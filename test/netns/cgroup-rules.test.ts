@@ -82,13 +82,13 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
 
   if (process.env["IRONMESH_TIER"] === "full")
     test("do not hide a dormant table or a changed base chain", async () => {
-      await nft("add chain inet ironmesh hook_out { policy drop; }");
+      await nft("add chain inet ironmesh nat_output { policy drop; }");
       await nft("add table inet ironmesh { flags dormant; }");
       const outcome = await run({ plan: planFor(newPath) });
       expect(outcome).toMatchObject({ changed: true, after: [], listings: [] });
       expect(outcome.before).toEqual([
         "table inet ironmesh is dormant, so its rules see no packet",
-        expect.stringMatching(/^chain hook_out .* priority -101; policy drop;` instead of/),
+        expect.stringMatching(/^chain nat_output .* priority -101; policy drop;` instead of/),
       ]);
     });
 });

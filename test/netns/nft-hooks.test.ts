@@ -81,8 +81,10 @@ if (can)
       });
 
     test("the redirect's base chains are compared too", async () => {
-      await nft(`add chain ${REDIRECT} hook_out { policy drop; }`);
-      expect(await status()).toMatch(/^chain hook_out of table inet ironmesh has .* policy drop;`/);
+      await nft(`add chain ${REDIRECT} nat_output { policy drop; }`);
+      expect(await status()).toMatch(
+        /^chain nat_output of table inet ironmesh has .* policy drop;`/,
+      );
       await expectRepair();
     });
   });

@@ -63,32 +63,32 @@ export function nftChains(plan: Pick<RedirectPlan, "chains" | "families">): NftC
     type: "",
     lines: chain.rules.flatMap((rule) => ruleLines(rule, plan.families)),
   }));
-  return [...called, ...plan.chains.flatMap((chain) => hookOf(chain, plan.families))];
+  return [...called, ...baseChains(plan.chains, plan.families)];
 }
 
-function hookOf(chain: Chain, families: readonly Family[]): NftChain[] {
-  if (chain.entry === undefined) return [];
+/**
+ * Builds one base chain for each hook and priority, because every packet pays for each base chain.
+ * It calls the plan's last chain first, as the iptables backend does.
+ */
+function baseChains(chains: readonly Chain[], families: readonly Family[]): NftChain[] {
+  const bases = new Map<string, NftChain>();
+  for (const chain of chains) {
+    if (chain.entry === undefined) continue;
+    const { hook, matches } = chain.entry;
+    const name = `${chain.table}_${hook}${chain.isLate === true ? "_late" : ""}`;
+    const call: Rule = { matches, verdict: { is: "call", chain: chain.name }, why: "" };
+    const lines = [...ruleLines(call, families), ...(bases.get(name)?.lines ?? [])];
+    bases.set(name, { name, type: hookText(chain, hook), lines });
+  }
+  return [...bases.values()];
+}
+
+function hookText({ table, isLate }: Chain, hook: Hook): string {
   const kind =
-    chain.table === "nat"
-      ? "nat"
-      : chain.table === "mangle" && chain.entry.hook === "output"
-        ? "route"
-        : "filter";
-  const { [chain.entry.hook]: ofNat } = NAT_PRIORITY;
-  const usual = (chain.table === "nat" ? ofNat : undefined) ?? PRIORITY[chain.table];
-  const priority = chain.isLate === true ? usual + LATE : usual;
-  const rule: Rule = {
-    matches: chain.entry.matches,
-    verdict: { is: "call", chain: chain.name },
-    why: "",
-  };
-  return [
-    {
-      name: `hook_${chain.name}`,
-      type: `type ${kind} hook ${chain.entry.hook} priority ${priority}; policy accept;`,
-      lines: ruleLines(rule, families),
-    },
-  ];
+    table === "nat" ? "nat" : table === "mangle" && hook === "output" ? "route" : "filter";
+  const usual = (table === "nat" ? NAT_PRIORITY[hook] : undefined) ?? PRIORITY[table];
+  const priority = isLate === true ? usual + LATE : usual;
+  return `type ${kind} hook ${hook} priority ${priority}; policy accept;`;
 }
 
 /**
@@ -162,11 +162,11 @@ function matchText(match: Match, family: Family): string {
     case "from_remembered":
       return `${networkText(family)} @${memorySet(match.set, family)}`;
     case "out_loopback":
-      return 'oifname "lo"';
+      return 'oif "lo"';
     case "in_loopback":
-      return 'iifname "lo"';
+      return 'iif "lo"';
     case "not_in_loopback":
-      return 'iifname != "lo"';
+      return 'iif != "lo"';
     case "in_interface":
       return `iifname "${match.name}"`;
     case "comes_back":
@@ -220,8 +220,8 @@ export const tproxyPast = (family: Family, port: number): string =>
 const verdictTexts = (verdict: Verdict, family: Family): string[] =>
   verdict.is === "tproxy"
     ? [
-        `${ofFamily(family)} ${toSocket(family, verdict.port)} accept`,
-        `${tproxyPast(family, verdict.port)} accept`,
+        `${ofFamily(family)} ${toSocket(family, verdict.port)} return`,
+        `${tproxyPast(family, verdict.port)} return`,
         `${ofFamily(family)} drop`,
       ]
     : [verdictText(verdict, family)];
@@ -243,7 +243,7 @@ function verdictText(verdict: Exclude<Verdict, { readonly is: "tproxy" }>, famil
     case "save_mark":
       return "ct mark set meta mark";
     case "accept":
-      return "accept";
+      return "return"; // other programs have base chains of their own, which no verdict skips
     case "masquerade":
       return "masquerade";
     case "keep_source":

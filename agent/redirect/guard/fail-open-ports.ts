@@ -18,8 +18,9 @@ function openText(plan: RedirectPlan): string {
   const ports = `{ ${plan.guard.openPorts.join(", ")} }`;
   const refuse = "counter name refused reject with tcp reset";
   const conflicts = conflictMatches(plan);
+  // Before the guard, which restores a redirected packet's original destination.
   const hook = (name: "input" | "output"): string =>
-    `type filter hook ${name} priority ${GUARD_PRIORITY[name]}; policy accept;`;
+    `type filter hook ${name} priority ${GUARD_PRIORITY[name] - 1}; policy accept;`;
   const chains = [
     ...nftChains({ families: plan.families, chains: plan.open }),
     {

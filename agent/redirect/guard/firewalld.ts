@@ -47,6 +47,8 @@ const FAMILIES = [
 ] as const;
 const admittedKey = (ip: string): string => `${ip} saddr . ${ip} daddr . tcp dport`;
 
+const SYN = "tcp flags & (fin | syn | rst | ack) == syn";
+
 /** After the rules that queue a SYN until the agent has checked for a listener. */
 const AFTER_MANGLE = -148;
 /** Before br_netfilter's own hook, see planBridged() in agent/redirect/plan/udp.ts. */
@@ -90,6 +92,17 @@ export function tproxyChains(
     },
     { name: "untracked", hook: "", rules: [...skipConflicts, ofContainers, isRefused, give] },
     {
+      name: "tproxy_first",
+      hook: "",
+      rules: [
+        ...skipConflicts,
+        ofContainers,
+        isRefused,
+        ...FAMILIES.map(({ ip }) => rule(`${admittedKey(ip)} @admitted_${ip} return`, "admitted")),
+        give,
+      ],
+    },
+    {
       name: "tproxy_bridged",
       hook: `type filter hook prerouting priority ${FIRST}; policy accept;`,
       rules: [rule('iif "lo" return', ""), rule(later, "bridged uplink"), untracked],
@@ -101,13 +114,7 @@ export function tproxyChains(
         rule('iif "lo" return', ""),
         rule(later, ""),
         untracked,
-        rule("tcp dport != @tproxy_ports return", ""),
-        ...skipConflicts,
-        ofContainers,
-        isRefused,
-        rule("tcp flags & (fin | syn | rst | ack) != syn return", ""),
-        ...FAMILIES.map(({ ip }) => rule(`${admittedKey(ip)} @admitted_${ip} return`, "admitted")),
-        give,
+        rule(`${SYN} tcp dport @tproxy_ports goto tproxy_first`, ""),
       ],
     },
   ];
@@ -126,10 +133,8 @@ export const allowTproxied = (rule: MakeRule): string[] =>
     rule(`${given} socket transparent 1 return`, "TPROXY"),
   );
 
+/** For SYNs that have passed the host's firewall. */
 export const admit = (rule: MakeRule): string[] =>
   FAMILIES.map(({ ip }) =>
-    rule(
-      `tcp flags & (syn | ack) == syn ct label ${TPROXY_LABEL} add @admitted_${ip} { ${admittedKey(ip)} }`,
-      "admitted",
-    ),
+    rule(`ct label ${TPROXY_LABEL} add @admitted_${ip} { ${admittedKey(ip)} }`, "admitted"),
   );

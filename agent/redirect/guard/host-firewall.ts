@@ -3,22 +3,30 @@
 
 import { portsText } from "../backends/nft.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
-import type { GuardChain, MakeRule } from "./chain.ts";
+import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { admit } from "./firewalld.ts";
 
 /**
- * The guard evaluates packets before their destination is restored, so it sees the agent's port.
+ * The guard's base chains evaluate a packet while it has the agent's port. Their last rule then
+ * restores its original destination.
  */
-export const GUARD_PRIORITY = { input: -310, output: -99 };
-const ORIG_DST_PRIORITY = { input: -309, output: -98 };
+export const GUARD_PRIORITY = { input: -309, output: -98 };
 /** After all filter rules, and before the NAT chains of the same hook. */
 const ORIG_DST_END_PRIORITY = 98;
 
+const TRANSLATED = "ct status dnat ct direction original";
+
+/** The last rules of the guard's base chains. Loopback packets were already checked on output. */
+export const TO_ORIG_DST = {
+  input: `iif != "lo" ${TRANSLATED} goto orig_dst_in`,
+  output: `${TRANSLATED} goto orig_dst_out`,
+};
+
 /**
- * Name prefix of these chains. They use no set, and are in place immediately when the guard is
- * recreated.
+ * The first rule of a chain that checks SYNs. While the kernel replaces the guard, a packet can pass
+ * both tables. The second one would see the original destination, and reject a valid client.
  */
-export const ORIG_DST_PREFIX = "orig_dst";
+export const TO_REDIRECTED_DST = `${TRANSLATED} jump redirected_dst`;
 
 /**
  * The host's filter rules refer to the address and port that the client dialled, not the agent's. A
@@ -32,50 +40,49 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
   // programs' connections in this range get the destination that they already have.
   const ports = [...listenerPorts.flat(), containerPort];
   const all = `${Math.min(...ports)}-${Math.max(...ports)}`;
-  const original = "ct direction original";
   const toOriginal = ["ip", "ip6"].map((ip) =>
     rule(
-      `tcp dport ${listeners} ${original} ${ip} daddr set ct original ${ip} daddr tcp dport set ct original proto-dst`,
+      `tcp dport ${listeners} ${ip} daddr set ct original ${ip} daddr tcp dport set ct original proto-dst return`,
       "original destination",
     ),
   );
   const toRedirected = ["ip", "ip6"].map((ip) =>
     rule(
-      `${original} meta l4proto tcp ct reply proto-src ${all} ${ip} daddr set ct reply ${ip} saddr tcp dport set ct reply proto-src`,
+      `meta l4proto tcp ct reply proto-src ${all} ${ip} daddr set ct reply ${ip} saddr tcp dport set ct reply proto-src return`,
       "redirected destination",
     ),
   );
   // Firewalls drop packets for another machine's address. ufw does so before it evaluates any user
   // rule.
   const containersToOriginal = ["ip", "ip6"].flatMap((ip) => {
-    const called = `${ip} version ${ip === "ip" ? 4 : 6} tcp dport ${containerPort} ${original}`;
+    const called = `${ip} version ${ip === "ip" ? 4 : 6} tcp dport ${containerPort}`;
     return [
       rule(`${called} ${ip} daddr set ct original ${ip} daddr`, "containers"),
       rule(`${called} fib daddr type != local ${ip} daddr set ct reply ${ip} saddr return`, ""),
       rule(`${called} tcp dport set ct original proto-dst`, ""),
     ];
   });
-  const byLoopback = rule('iif "lo" return', "checked on output");
-  const otherwise = rule("ct status & dnat == 0 return", "all other packets");
-  const chain = (name: string, hook: string, priority: number, rules: string[]): GuardChain => ({
-    name: `${ORIG_DST_PREFIX}_${name}`,
-    hook: `type filter hook ${hook} priority ${priority}; policy accept;`,
-    rules,
-  });
+  const restore = [
+    rule("ct status & dnat == 0 return", "all other packets"),
+    rule("ct direction reply return", ""),
+    ...toRedirected,
+  ];
+  const end = (hook: string): string =>
+    `type filter hook ${hook} priority ${ORIG_DST_END_PRIORITY}; policy accept;`;
   return [
-    chain("in", "input", ORIG_DST_PRIORITY.input, [
-      byLoopback,
-      otherwise,
-      ...toOriginal,
-      ...containersToOriginal,
-    ]),
-    chain("in_end", "input", ORIG_DST_END_PRIORITY, [
-      byLoopback,
-      ...admit(rule),
-      otherwise,
-      ...toRedirected,
-    ]),
-    chain("out", "output", ORIG_DST_PRIORITY.output, [otherwise, ...toOriginal]),
-    chain("out_end", "output", ORIG_DST_END_PRIORITY, [otherwise, ...toRedirected]),
+    { name: "orig_dst_in", hook: "", rules: [...toOriginal, ...containersToOriginal] },
+    { name: "orig_dst_out", hook: "", rules: toOriginal },
+    { name: "redirected_dst", hook: "", rules: toRedirected },
+    { name: "admit", hook: "", rules: admit(rule) },
+    {
+      name: "orig_dst_in_end",
+      hook: end("input"),
+      rules: [
+        rule('iif "lo" return', "checked on output"),
+        rule(`${OPENS} jump admit`, ""),
+        ...restore,
+      ],
+    },
+    { name: "orig_dst_out_end", hook: end("output"), rules: restore },
   ];
 }

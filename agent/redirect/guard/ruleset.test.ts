@@ -82,9 +82,9 @@ test("a difference only in set elements is repaired without replacing the table"
     const changed = { ...view, isDormant, bases: new Map(bases).set("hook_in", baseIn(hook)) };
     return guardCommands(plan, "owned", changed)[0]?.startsWith("delete table");
   };
-  expect(isReplaced("type filter hook input priority -310;")).toBe(false);
-  expect(isReplaced("type filter hook input priority raw - 10; policy accept;")).toBe(false);
-  expect(isReplaced("type filter hook input priority -310; policy accept;", true)).toBe(true);
+  expect(isReplaced("type filter hook input priority -309;")).toBe(false);
+  expect(isReplaced("type filter hook input priority raw - 9; policy accept;")).toBe(false);
+  expect(isReplaced("type filter hook input priority -309; policy accept;", true)).toBe(true);
   expect(isReplaced("type filter hook input priority 0; policy accept;")).toBe(true);
   // A foreign rule, or one of another version, causes the whole table to be replaced.
   chains.get("hook_in")?.push("foreign");

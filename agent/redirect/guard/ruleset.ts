@@ -39,7 +39,7 @@ import {
   TPROXY_SETS,
   tproxyChains,
 } from "./firewalld.ts";
-import { GUARD_PRIORITY, ORIG_DST_PREFIX, origDstChains } from "./host-firewall.ts";
+import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
 import { discardChains } from "./udp-discard.ts";
 import { sessionChains } from "./udp-sessions.ts";
 
@@ -129,14 +129,12 @@ function hooksOf(type: string, priority: typeof GUARD_PRIORITY): [string, string
 }
 
 export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
-  const [input, output] = HOOKS[form];
   const rule = (text: string, why: string): string =>
     `${text} comment "${comment(`${form} ${text}`, why)}"`;
-  // The kernel runs NAT chains only while something on the host uses conntrack. After a flush this
-  // rule may be the only user.
-  const conntrack = form === "copy" ? [rule("ct state established return", "keeps conntrack")] : [];
   const udp = plan.guard.hasUdp ? udpRules(plan, form, rule) : undefined;
+  const redirected = form === "copy" ? [] : [rule(TO_REDIRECTED_DST, "")];
   return [
+    ...(form === "copy" ? [] : origDstChains(plan, rule)),
     unknownFlowDropChain(rule),
     {
       name: "reject_packet",
@@ -161,30 +159,21 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     },
     ...conflictChain(plan, rule),
     ...defaultDenyChains(plan, rule),
-    { name: "local", hook: "", rules: localRules(plan, form, rule) },
+    { name: "local", hook: "", rules: [...redirected, ...localRules(plan, form, rule)] },
     ...(form === "copy" ? copyEgressChains(plan, rule) : unknownFlowChains(plan, rule)),
     ...(form === "copy" ? [] : [misroutedChain(plan, rule)]),
     ...(udp?.chains ?? []),
     ...(plan.resolvers.length > 0 ? [dnsChain(rule)] : []),
-    ...(form === "copy" ? [] : [...containerChains(plan, rule), ...origDstChains(plan, rule)]),
+    ...(form === "copy" ? [] : containerChains(plan, rule)),
     ...(form === "copy" ? [] : tproxyChains(plan, rule, conflictRules(plan, rule, "return"))),
     ...(form === "owned" ? [zoneChain(rule)] : []),
     ...(form === "copy" ? [] : bridgedDnsChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
     {
-      name: "hook_out",
-      hook: output,
+      name: "inbound",
+      hook: "",
       rules: [
-        ...conntrack,
-        rule(`${OPENS} goto local`, ""),
-        ...(form === "copy" ? [] : [checkLocal(rule), rule(UNKNOWN_FLOW, "")]),
-        ...(udp?.output ?? []),
-      ],
-    },
-    {
-      name: "hook_in",
-      hook: input,
-      rules: [
+        ...redirected,
         ...conflictRules(plan, rule, "goto port_conflict"),
         // Loopback traffic was already checked on output, where its sender is known.
         rule('iif "lo" meta l4proto tcp return', ""),
@@ -195,6 +184,29 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
         ...(udp?.input ?? []),
       ],
     },
+    ...baseChains(form, rule, udp?.output ?? []),
+  ];
+}
+
+/**
+ * Every packet of the host passes these rules, so they only select the packets that need a check.
+ * Each rule begins with its most selective match (ADR 120).
+ */
+function baseChains(form: GuardForm, rule: MakeRule, udpOutput: readonly string[]): GuardChain[] {
+  const [input, output] = HOOKS[form];
+  const inbound = [rule(`${OPENS} jump inbound`, ""), rule("meta l4proto udp goto inbound", "")];
+  const outbound = [rule(`${OPENS} jump local`, ""), ...udpOutput];
+  if (form === "copy") {
+    // The kernel runs NAT chains only while something on the host uses conntrack. After a flush
+    // this rule may be the only user.
+    outbound.unshift(rule("ct state established return", "keeps conntrack"));
+  } else {
+    inbound.push(rule(TO_ORIG_DST.input, ""));
+    outbound.push(checkLocal(rule), rule(UNKNOWN_FLOW, ""), rule(TO_ORIG_DST.output, ""));
+  }
+  return [
+    { name: "hook_out", hook: output, rules: outbound },
+    { name: "hook_in", hook: input, rules: inbound },
   ];
 }
 
@@ -208,7 +220,8 @@ const zoneChain = (rule: MakeRule): GuardChain => ({
   name: "app_zone",
   hook: "type filter hook output priority -302; policy accept;",
   rules: [
-    `meta mark ${hex(APP_MARK)} meta l4proto tcp ct original zone set ${APP_ZONE}`,
+    "meta mark 0 return",
+    `meta mark ${hex(APP_MARK)} meta l4proto tcp ct original zone set ${APP_ZONE} return`,
     `meta mark ${hex(APP_MARK)} meta l4proto udp ct zone set ${APP_ZONE}`,
     `meta mark & ${hex(PUBLISHED_MASK)} == ${hex(PUBLISHED_MARK)} ct original zone set ${APP_ZONE}`,
   ].map((text) => rule(text, "agent to app")),
@@ -337,7 +350,7 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
 }
 
 /** Mid-connection packets without a conntrack entry, which are not redirected. */
-const UNKNOWN_FLOW = "tcp flags & syn == 0 ct state new,invalid goto unknown_flow";
+const UNKNOWN_FLOW = "ct state new,invalid tcp flags & syn == 0 jump unknown_flow";
 
 /**
  * Keeps such packets from loopback too, where the kernel would answer them with a reset. The agent
@@ -482,8 +495,8 @@ function udpRules(
   const discard = { allowed, replies: unmarkedReplies(plan), declared: DECLARED_DATAGRAMS };
   const arrived = [
     rule("socket transparent 1 return", "redirected"),
-    rule(`iifname "lo" ${marked} goto refuse`, "half of the redirect is gone"),
-    rule('iifname "lo" return', "checked on output"),
+    rule(`iif "lo" ${marked} goto refuse`, "half of the redirect is gone"),
+    rule('iif "lo" return', "checked on output"),
     rule("ct direction reply return", "replies to workloads"),
     rule("udp dport @udp_ports goto refuse", "workloads"),
     ...refuseVirtualIps(plan, rule, ""),
@@ -502,9 +515,12 @@ function udpRules(
   };
 }
 
+/** Open connections need these base chains to pass the host's firewall (host-firewall.ts). */
+const REWRITING_CHAINS = ["hook_in", "hook_out", "orig_dst_in_end", "orig_dst_out_end"];
+
 /**
- * Recreates the guard with empty sets. The hooks of the chains that use the sets are added only by
- * the later lines. The copy protects meanwhile.
+ * Recreates the guard with empty sets. The first line replaces REWRITING_CHAINS atomically, and the
+ * later lines add the other base chains. The copy protects meanwhile.
  */
 function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[] {
   const table = GUARD_TABLE[form];
@@ -512,7 +528,7 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
   // A chain must be declared before another one refers to it.
   const chains = guardChains(plan, form);
   const isEntered = ({ name, hook }: GuardChain): boolean =>
-    hook !== "" && !name.startsWith(ORIG_DST_PREFIX);
+    hook !== "" && !REWRITING_CHAINS.includes(name);
   const textOf = ({ name, hook, rules }: GuardChain): string =>
     `chain ${name} { ${hook} ${rules.join("; ")}; }`;
   const called = [

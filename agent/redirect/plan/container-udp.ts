@@ -27,8 +27,8 @@ export const fromContainers = (input: RedirectInput): Rule[] =>
     : [];
 
 /**
- * These chains run before the TPROXY rule. Of chains with the same hook and priority, the kernel
- * runs the last one first.
+ * These chains run before the TPROXY rule. Of chains with the same hook and priority, the last one
+ * runs first.
  */
 export function planContainerDatagrams(input: RedirectInput, withDns: boolean): Chain[] {
   if (!isSupported(input)) return [];

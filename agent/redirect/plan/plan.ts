@@ -124,7 +124,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
     families,
     chains: [
       ...planDials(),
-      // Of chains with the same hook and priority, the kernel runs the last one first. The chain
+      // Of chains with the same hook and priority, the last one runs first. The chain
       // that marks containers' DNS queries is further below.
       ...(withDns ? [planDnsIn(input)] : []),
       ...planPublished(input),

@@ -444,7 +444,7 @@ test("another nft table whose NAT runs before our nft table is reported", () => 
         value: {
           iptables: [],
           nft: [
-            { ...chain, table: "inet ironmesh", name: "hook_out", priority: -101, verdicts: [] },
+            { ...chain, table: "inet ironmesh", name: "nat_output", priority: -101, verdicts: [] },
             { ...chain, table: "ip other", name: "out", priority, verdicts: turns },
           ],
         },
