@@ -1,7 +1,9 @@
 // Handles a join token passed as a command-line argument. Every user of the host can read arguments
 // (ps, /proc/PID/cmdline), and the first to join with the token gets the host's certificate.
 // cli/main.ts removes such a token before anything else runs, and the commands print a warning.
-import { readFileSync, readlinkSync } from "node:fs";
+
+/** Loaded on first use, so that an agent starts its data thread earlier. */
+const fs = () => process.getBuiltinModule("node:fs");
 
 /** Name of the memfd that replaces standard input after a token was removed from the arguments. */
 export const TOKEN_MEMFD_NAME = "ironmesh-token-from-arguments";
@@ -46,7 +48,7 @@ export function warningFor(command: string, arg: string | undefined, token: stri
 
 function wasTokenRemoved(): boolean {
   try {
-    return readlinkSync("/proc/self/fd/0").startsWith(`/memfd:${TOKEN_MEMFD_NAME}`);
+    return fs().readlinkSync("/proc/self/fd/0").startsWith(`/memfd:${TOKEN_MEMFD_NAME}`);
   } catch {
     return false; // standard input is closed, or /proc is not mounted
   }
@@ -58,9 +60,9 @@ function ancestorsExposing(token: string): { readonly pid: number; readonly name
   try {
     let pid = process.ppid;
     for (let i = 0; pid > 0 && i < ANCESTORS_MAX; i++) {
-      const stat = readFileSync(`/proc/${pid}/stat`, "utf8");
+      const stat = fs().readFileSync(`/proc/${pid}/stat`, "utf8");
       const name = stat.slice(stat.indexOf("(") + 1, stat.lastIndexOf(")"));
-      if (readFileSync(`/proc/${pid}/cmdline`, "utf8").includes(token)) found.push({ pid, name });
+      if (fs().readFileSync(`/proc/${pid}/cmdline`, "utf8").includes(token)) found.push({ pid, name });
       pid = Number(stat.slice(stat.lastIndexOf(")") + 2).split(" ")[1]);
     }
   } catch {

@@ -14,7 +14,6 @@ import type { StateFiles } from "../io/state-files.ts";
 import type { TableView } from "../observe/metrics/prometheus.ts";
 import { startCompilerThread } from "../os/sys/thread.ts";
 import type { TrustBundle } from "../pki/trust-bundle.ts";
-import { ANNOUNCED } from "../policy/fail-closed/enforced-fields.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { RedirectView, StepDeps } from "./adopt/step-run.ts";
 import { OwnAddresses } from "./client/own-addresses.ts";
@@ -166,11 +165,12 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     onChange: reportStorage,
   });
   const credentials = new GatewaySecrets(deps);
+  const capabilities: string[] = [];
   const session: ServerSession = new ServerSession(
     {
       host: host.host,
       agentVersion: config.agentVersion,
-      capabilities: ANNOUNCED,
+      capabilities,
       servers: host.servers,
     },
     {
@@ -201,6 +201,8 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   identities.start();
   reporter.start();
   await applier.bootCompiled();
+  // Only the hello needs them, and hashing all fields would delay the first request by 5 ms.
+  capabilities.push(...(await import("../policy/fail-closed/enforced-fields.ts")).ANNOUNCED);
   // Load the stored sources first, because the server does not resend units that the hello lists.
   applier
     .bootSources()

@@ -3,12 +3,9 @@
 // registered in ours (an epoll fd is readable while it has ready events), so one epoll_wait sleeps
 // for both. When the runtime has work we return to it, and setImmediate resumes us after one
 // iteration of its loop.
-import { readdirSync, readFileSync, readlinkSync } from "node:fs";
-import { createServer } from "node:net";
 import { clearArray } from "../../base/clear-array.ts";
 import type { Clock } from "../../base/clock.ts";
 import { TimerWheel } from "../../base/timer-wheel.ts";
-import { readSocketTable } from "../../io/socket-table.ts";
 import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
 import {
   CLOCK_MONOTONIC,
@@ -26,6 +23,7 @@ import {
 import { PROMISE_POLL_MS, RUNTIME_ITERATIONS } from "../sys/runtime.ts";
 import { BATCH_BYTES, IoBatch, RECEIVES_MAX, type Receiver } from "./io-batch.ts";
 import type { LoopDescriptors } from "./leaked-fds.ts";
+import { findRuntimeEpoll } from "./runtime-epoll.ts";
 import type { Scratch } from "./shared-socket.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
 import { WakeupCoalescer } from "./wakeup-coalescing.ts";
@@ -506,66 +504,5 @@ export class Loop implements Clock {
       this.#quietSince = Number.POSITIVE_INFINITY; // once, until events arrive again
       this.onIdle();
     }
-  }
-}
-
-/**
- * Finds the epoll fd of this thread's runtime loop: the only one that lists a socket just opened by
- * this thread. A process has one per worker thread, so counting or picking the newest would be a
- * guess.
- */
-async function findRuntimeEpoll(): Promise<number> {
-  const probe = createServer();
-  await new Promise<void>((resolve, reject) => {
-    probe.once("error", reject);
-    probe.listen(0, "127.0.0.1", () => resolve());
-  });
-  const address = probe.address();
-  const port = address !== null && typeof address === "object" ? address.port : 0;
-  try {
-    const probeFd = findListenerFd(port);
-    const listed = new RegExp(`^tfd: +${probeFd} `, "m");
-    for (const name of readdirSync("/proc/self/fd")) {
-      if (
-        readLink(name) === "anon_inode:[eventpoll]" &&
-        listed.test(readText(`/proc/self/fdinfo/${name}`))
-      ) {
-        return Number(name);
-      }
-    }
-  } finally {
-    await new Promise<void>((resolve) => probe.close(() => resolve()));
-  }
-  throw new Error(
-    "found no epoll fd of the runtime on this thread: /proc must be mounted and readable",
-  );
-}
-
-/**
- * Finds the fd of our socket that listens on a port of 127.0.0.1, because node:net does not expose
- * it.
- */
-function findListenerFd(port: number): number {
-  const inode = readSocketTable("tcp", "listen").find(
-    ({ local }) => local.address === "127.0.0.1" && local.port === port,
-  )?.inode;
-  const fd = readdirSync("/proc/self/fd").find((name) => readLink(name) === `socket:[${inode}]`);
-  if (fd === undefined) throw new Error("found no fd of the probe socket in /proc/self/fd");
-  return Number(fd);
-}
-
-function readLink(name: string): string {
-  try {
-    return readlinkSync(`/proc/self/fd/${name}`);
-  } catch {
-    return ""; // the directory's own fd is already closed
-  }
-}
-
-function readText(path: string): string {
-  try {
-    return readFileSync(path, "latin1");
-  } catch {
-    return "";
   }
 }

@@ -1,8 +1,10 @@
 // Re-executes this process. execve(2) keeps the pid, parent, terminal, inherited descriptors and
 // environment, and /proc/PID/cmdline then shows the new arguments.
-import { existsSync, readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { mapArena, openLibrary } from "../sys/ffi.ts";
 import { F_SETFD } from "../sys/libc.ts";
+
+/** Loaded on first use, so that an agent starts its data thread earlier. */
+const fs = () => process.getBuiltinModule("node:fs");
 
 const MFD_CLOEXEC = 1;
 const STDIN = 0;
@@ -19,7 +21,7 @@ export function restartWith(
   args: readonly string[],
   input: { readonly name: string; readonly text: string },
 ): void {
-  if (!existsSync(ARGUMENTS)) return; // without /proc, other users cannot read the arguments either
+  if (!fs().existsSync(ARGUMENTS)) return; // without /proc, other users cannot read the arguments either
   const before = ownArguments();
   const own = before.slice(0, before.length - process.argv.slice(2).length);
   const [text, name, path, ...command] = [
@@ -49,7 +51,7 @@ export function restartWith(
  * failure.
  */
 export function restartWithVariables(variables: Readonly<Record<string, string>>): void {
-  if (!existsSync(ARGUMENTS)) return;
+  if (!fs().existsSync(ARGUMENTS)) return;
   const texts = Object.entries(variables).flat();
   const memory = inMemory([...texts, process.execPath, ...ownArguments()]);
   const { setenv, execv } = openLibrary("libc.so.6", {
@@ -68,18 +70,18 @@ export function restartWithVariables(variables: Readonly<Record<string, string>>
  */
 function keepDescriptors(): void {
   const { fcntl } = openLibrary("libc.so.6", { fcntl: "i32 i32 i32 i32" });
-  for (const fd of readdirSync(DESCRIPTORS)) if (!isOfRuntime(fd)) fcntl(Number(fd), F_SETFD, 0);
+  for (const fd of fs().readdirSync(DESCRIPTORS)) if (!isOfRuntime(fd)) fcntl(Number(fd), F_SETFD, 0);
 }
 function isOfRuntime(fd: string): boolean {
   try {
-    return readlinkSync(`${DESCRIPTORS}/${fd}`).startsWith("anon_inode:");
+    return fs().readlinkSync(`${DESCRIPTORS}/${fd}`).startsWith("anon_inode:");
   } catch {
     return true; // already closed: it was open for the directory listing
   }
 }
 
 const ownArguments = (): readonly string[] =>
-  readFileSync(ARGUMENTS, "utf8").split("\0").slice(0, -1);
+  fs().readFileSync(ARGUMENTS, "utf8").split("\0").slice(0, -1);
 
 /** Lays texts out as C strings, with a null-terminated array of their addresses. */
 function inMemory(texts: readonly string[]): {

@@ -1,9 +1,11 @@
 // Selects the certificates that match a client's SNI. An RSA and an ECDSA certificate for the same
 // name are both selected, and the handshake chooses between them.
-import { X509Certificate } from "node:crypto";
 import { inChainOrder } from "../../base/net/chain-order.ts";
 import { readCredentialFile } from "./credential-files.ts";
 import { namesIn } from "./mesh-certificate.ts";
+
+/** Loaded on first use, to keep it out of startup. */
+const crypto = () => process.getBuiltinModule("node:crypto");
 
 interface Known {
   readonly readMs: number;
@@ -56,13 +58,13 @@ export function orderedChain(pem: string): string {
   const blocks = pem.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
   // A text that is still being written must not pass as a shorter chain.
   if (blocks.length < 2 || blocks.length !== pem.split("-----BEGIN CERT").length - 1) return pem;
-  return inChainOrder(blocks.map((block) => new X509Certificate(block))).join("");
+  return inChainOrder(blocks.map((block) => new (crypto().X509Certificate)(block))).join("");
 }
 
 /** Returns undefined if the file cannot be read. TlsFiles reports the reason. */
 function readHosts(file: string): readonly string[] | undefined {
   try {
-    const names = namesIn(new X509Certificate(orderedChain(readCredentialFile(file))));
+    const names = namesIn(new (crypto().X509Certificate)(orderedChain(readCredentialFile(file))));
     return names.flatMap((name) => (name.startsWith("DNS:") ? name.slice(4).toLowerCase() : []));
   } catch {
     return undefined;

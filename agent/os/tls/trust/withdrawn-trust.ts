@@ -1,6 +1,9 @@
 // Decides whether a change of CA or CRL files withdraws the trust in a chain that a handshake has
 // already verified. It can only narrow that result, so it builds no path and checks no dates.
-import { X509Certificate } from "node:crypto";
+import type { X509Certificate } from "node:crypto";
+
+/** Loaded on first use, to keep it out of startup. */
+const crypto = () => process.getBuiltinModule("node:crypto");
 
 /** The PEM texts of the files that verify a peer. Empty if there is no such file. */
 export interface TrustTexts {
@@ -32,7 +35,7 @@ export class WithdrawnTrust {
       const { serial, issuer } = fieldsOf(der);
       if (this.#revoked.has(certificateId(issuer, serial))) return true;
       if (this.#cas.length === 0) return false;
-      const certificate = new X509Certificate(der);
+      const certificate = new (crypto().X509Certificate)(der);
       return this.#cas.some(
         (ca) => ca.subject === certificate.issuer && certificate.verify(ca.publicKey),
       );
@@ -44,7 +47,7 @@ function removedCas(before: string, after: string): X509Certificate[] {
   const kept = new Set(blocksOf(after, "CERTIFICATE").map(caIdOf));
   return blocksOf(before, "CERTIFICATE")
     .filter((der) => !kept.has(caIdOf(der)))
-    .map((der) => new X509Certificate(der));
+    .map((der) => new (crypto().X509Certificate)(der));
 }
 
 /** Returns the DER of each PEM block with this label (RFC 7468). */
