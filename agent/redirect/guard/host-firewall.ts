@@ -1,7 +1,6 @@
 // Presents redirected connections to the host's own firewall with their original destination (ADR
 // 56).
 
-import { portsText } from "../backends/nft.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { admit } from "./firewalld.ts";
@@ -35,15 +34,20 @@ export const TO_REDIRECTED_DST = `${TRANSLATED} jump redirected_dst`;
  */
 export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   const { listenerPorts, containerPort } = guard;
-  const listeners = portsText(listenerPorts);
   // One range, because nft 1.0.6 lists a set of such ports in a form that it cannot load. Other
   // programs' connections in this range get the destination that they already have.
   const ports = [...listenerPorts.flat(), containerPort];
   const all = `${Math.min(...ports)}-${Math.max(...ports)}`;
-  const toOriginal = ["ip", "ip6"].map((ip) =>
-    rule(
-      `tcp dport ${listeners} ${ip} daddr set ct original ${ip} daddr tcp dport set ct original proto-dst return`,
-      "original destination",
+  // One rule for each range, because a set of ranges needs a tree lookup. Workloads' ports come first.
+  const listeners = listenerPorts
+    .toSorted(([a], [b]) => b - a)
+    .map(([first, last]) => (first === last ? `${first}` : `${first}-${last}`));
+  const toOriginal = listeners.flatMap((range) =>
+    ["ip", "ip6"].map((ip) =>
+      rule(
+        `tcp dport ${range} ${ip} daddr set ct original ${ip} daddr tcp dport set ct original proto-dst return`,
+        "original destination",
+      ),
     ),
   );
   const toRedirected = ["ip", "ip6"].map((ip) =>

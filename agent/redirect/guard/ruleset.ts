@@ -120,6 +120,9 @@ const HOOKS: Record<GuardForm, readonly [input: string, output: string]> = {
   copy: hooksOf("nat", { input: 99, output: -99 }),
 };
 
+/** Loopback traffic was already checked on output, where its sender is known. */
+const PASS_LOOPBACK = 'iif "lo" meta l4proto tcp return';
+
 const FORWARD_HOOK = "type filter hook forward priority -1; policy accept;";
 
 function hooksOf(type: string, priority: typeof GUARD_PRIORITY): [string, string] {
@@ -175,8 +178,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
       rules: [
         ...redirected,
         ...conflictRules(plan, rule, "goto port_conflict"),
-        // Loopback traffic was already checked on output, where its sender is known.
-        rule('iif "lo" meta l4proto tcp return', ""),
+        rule(PASS_LOOPBACK, ""),
         ...allowTproxied(rule),
         rule(`iif != "lo" ${OPENS} tcp dport @tcp_ports goto refuse`, "workloads"),
         ...refuseVirtualIps(plan, rule, `${OPENS} `),
@@ -184,7 +186,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
         ...(udp?.input ?? []),
       ],
     },
-    ...baseChains(form, rule, udp?.output ?? []),
+    ...baseChains(plan, form, rule, udp?.output ?? []),
   ];
 }
 
@@ -192,10 +194,16 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
  * Every packet of the host passes these rules, so they only select the packets that need a check.
  * Each rule begins with its most selective match (ADR 120).
  */
-function baseChains(form: GuardForm, rule: MakeRule, udpOutput: readonly string[]): GuardChain[] {
+function baseChains(
+  { guard }: RedirectPlan,
+  form: GuardForm,
+  rule: MakeRule,
+  udpOutput: readonly string[],
+): GuardChain[] {
   const [input, output] = HOOKS[form];
   const inbound = [rule(`${OPENS} jump inbound`, ""), rule("meta l4proto udp goto inbound", "")];
   const outbound = [rule(`${OPENS} jump local`, ""), ...udpOutput];
+  if (guard.portConflicts.length === 0) inbound.unshift(rule(PASS_LOOPBACK, ""));
   if (form === "copy") {
     // The kernel runs NAT chains only while something on the host uses conntrack. After a flush
     // this rule may be the only user.
