@@ -44,7 +44,7 @@ function bundle(...args: readonly string[]): void {
     `--define=process.env.IRONMESH_COMMIT="${commit}"`,
     ...args,
     "cli/main.ts",
-    "agent/thread/worker.ts",
+    "agent/thread/main.ts",
     "agent/thread/compiler.ts",
   ];
   const { success } = Bun.spawnSync(command, { stdout: "inherit", stderr: "inherit" });

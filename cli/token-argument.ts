@@ -62,7 +62,8 @@ function ancestorsExposing(token: string): { readonly pid: number; readonly name
     for (let i = 0; pid > 0 && i < ANCESTORS_MAX; i++) {
       const stat = fs().readFileSync(`/proc/${pid}/stat`, "utf8");
       const name = stat.slice(stat.indexOf("(") + 1, stat.lastIndexOf(")"));
-      if (fs().readFileSync(`/proc/${pid}/cmdline`, "utf8").includes(token)) found.push({ pid, name });
+      if (fs().readFileSync(`/proc/${pid}/cmdline`, "utf8").includes(token))
+        found.push({ pid, name });
       pid = Number(stat.slice(stat.lastIndexOf(")") + 2).split(" ")[1]);
     }
   } catch {

@@ -1,4 +1,4 @@
-// Entry point of a data thread. Wires its event loop, arena, listeners and TLS contexts. Contains no
+// Wires a data thread's event loop, arena, listeners and TLS contexts. Contains no
 // policy logic. messages.ts dispatches the messages from the main thread.
 
 import type { PublicKey } from "../api/security/jwks.ts";
@@ -67,7 +67,6 @@ import { RelayHandover } from "./relay-handover.ts";
 import { ThreadLogs } from "./thread-logs.ts";
 
 declare const self: {
-  onmessage: ((event: { data: ToThread }) => void) | null;
   postMessage(message: FromThread): void;
 };
 
@@ -422,14 +421,15 @@ function newDenialLogConfig(): DenialLogConfig {
 }
 
 let handleMessage: ((message: ToThread) => void) | undefined;
-self.onmessage = ({ data }) => {
+/** Receives the messages of the main thread. The first one is `start`. */
+export function onMessage(data: ToThread): void {
   try {
     if (data.type === "start") handleMessage = startThread(data.config);
     else handleMessage?.(data);
   } catch (error) {
     fail(error);
   }
-};
+}
 
 /**
  * Rethrows, so that the thread is replaced. A port in use would fail a replacement too, so it is

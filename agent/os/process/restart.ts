@@ -1,16 +1,17 @@
 // Re-executes this process. execve(2) keeps the pid, parent, terminal, inherited descriptors and
 // environment, and /proc/PID/cmdline then shows the new arguments.
+// Files are read through libc, because loading node:fs would add 3 ms to every start of an agent.
 import { mapArena, openLibrary } from "../sys/ffi.ts";
 import { F_SETFD } from "../sys/libc.ts";
-
-/** Loaded on first use, so that an agent starts its data thread earlier. */
-const fs = () => process.getBuiltinModule("node:fs");
 
 const MFD_CLOEXEC = 1;
 const STDIN = 0;
 const ARGUMENTS = "/proc/self/cmdline";
 const DESCRIPTORS = "/proc/self/fd";
 const PAGE_BYTES = 4_096;
+/** Offsets in struct dirent64. */
+const RECORD_BYTES_AT = 16;
+const NAME_AT = 19;
 
 /**
  * `args` replace all arguments after the program name. `input` becomes standard input, as a memfd
@@ -21,8 +22,8 @@ export function restartWith(
   args: readonly string[],
   input: { readonly name: string; readonly text: string },
 ): void {
-  if (!fs().existsSync(ARGUMENTS)) return; // without /proc, other users cannot read the arguments either
   const before = ownArguments();
+  if (before.length === 0) return; // without /proc, other users cannot read the arguments either
   const own = before.slice(0, before.length - process.argv.slice(2).length);
   const [text, name, path, ...command] = [
     input.text,
@@ -51,9 +52,10 @@ export function restartWith(
  * failure.
  */
 export function restartWithVariables(variables: Readonly<Record<string, string>>): void {
-  if (!fs().existsSync(ARGUMENTS)) return;
+  const args = ownArguments();
+  if (args.length === 0) return;
   const texts = Object.entries(variables).flat();
-  const memory = inMemory([...texts, process.execPath, ...ownArguments()]);
+  const memory = inMemory([...texts, process.execPath, ...args]);
   const { setenv, execv } = openLibrary("libc.so.6", {
     setenv: "i32 word word i32",
     execv: "i32 word word",
@@ -69,19 +71,44 @@ export function restartWithVariables(variables: Readonly<Record<string, string>>
  * event fds, which are anonymous inodes.
  */
 function keepDescriptors(): void {
-  const { fcntl } = openLibrary("libc.so.6", { fcntl: "i32 i32 i32 i32" });
-  for (const fd of fs().readdirSync(DESCRIPTORS)) if (!isOfRuntime(fd)) fcntl(Number(fd), F_SETFD, 0);
-}
-function isOfRuntime(fd: string): boolean {
-  try {
-    return fs().readlinkSync(`${DESCRIPTORS}/${fd}`).startsWith("anon_inode:");
-  } catch {
-    return true; // already closed: it was open for the directory listing
+  const { fcntl, readlink, getdirentries64 } = openLibrary("libc.so.6", {
+    fcntl: "i32 i32 i32 i32",
+    readlink: "i32 at at u32",
+    getdirentries64: "i32 i32 at u32 at",
+  });
+  const { base, buffer } = mapArena(PAGE_BYTES);
+  const page = Buffer.from(buffer);
+  const entries = readAll(DESCRIPTORS, (fd, at, bytes) => getdirentries64(fd, at, bytes, base));
+  for (let at = 0; at < entries.length; at += entries.readUInt16LE(at + RECORD_BYTES_AT)) {
+    const name = entries.toString("latin1", at + NAME_AT, entries.indexOf(0, at + NAME_AT));
+    const linkAt = page.write(`${DESCRIPTORS}/${name}\0`);
+    // Fails for `.`, `..` and the descriptor that was open for the listing.
+    const bytes = readlink(base, base + linkAt, PAGE_BYTES - linkAt);
+    if (bytes > 0 && !page.toString("latin1", linkAt, linkAt + bytes).startsWith("anon_inode:"))
+      fcntl(Number(name), F_SETFD, 0);
   }
 }
 
-const ownArguments = (): readonly string[] =>
-  fs().readFileSync(ARGUMENTS, "utf8").split("\0").slice(0, -1);
+/** Empty without /proc. */
+function ownArguments(): readonly string[] {
+  const { read } = openLibrary("libc.so.6", { read: "i32 i32 at u32" });
+  return readAll(ARGUMENTS, read).toString().split("\0").slice(0, -1);
+}
+
+/** `read` behaves like read(2). The result is empty if the path cannot be opened. */
+function readAll(path: string, read: (fd: number, at: number, bytes: number) => number): Buffer {
+  const { open, close } = openLibrary("libc.so.6", { open: "i32 at i32", close: "i32 i32" });
+  const { base, bytes } = mapArena(PAGE_BYTES);
+  bytes.set(Buffer.from(path));
+  const fd = open(base, 0);
+  if (fd < 0) return Buffer.alloc(0);
+  const parts: Uint8Array[] = [];
+  let count = read(fd, base, PAGE_BYTES);
+  for (; count > 0; count = read(fd, base, PAGE_BYTES)) parts.push(bytes.slice(0, count));
+  close(fd);
+  if (count < 0) throw new Error(`cannot read ${path}: /proc must be mounted and readable`);
+  return Buffer.concat(parts);
+}
 
 /** Lays texts out as C strings, with a null-terminated array of their addresses. */
 function inMemory(texts: readonly string[]): {

@@ -3,6 +3,7 @@
 // and by its predecessor. Also, a runtime exits on an unknown option, and only the executable knows
 // its runtime.
 
+import { useLateJit } from "../sys/jit.ts";
 import { isBun } from "../sys/runtime.ts";
 import { restartWithVariables } from "./restart.ts";
 
@@ -20,11 +21,6 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
  * code that stays hot (ADR 83).
  */
 const SERVER_OPTIONS = { BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000" };
-/**
- * Multiplies the main thread's JIT thresholds, because it runs most of its code once or only a few
- * times a second.
- */
-const MAIN_THREAD_SCALE = 10;
 /** Lists the variables that this file set. */
 const SET = "IRONMESH_RUNTIME_OPTIONS";
 
@@ -35,12 +31,7 @@ const SET = "IRONMESH_RUNTIME_OPTIONS";
 export function useRuntimeOptions(): void {
   if (!isBun) return;
   use(RUNTIME_OPTIONS);
-  const { unsafe } = (globalThis as unknown as { Bun: RuntimeCompilers }).Bun;
-  unsafe.setJITPolicy(MAIN_THREAD_SCALE);
-}
-interface RuntimeCompilers {
-  /** For the calling thread. */
-  readonly unsafe: { setJITPolicy(scale: number): void };
+  useLateJit();
 }
 
 /** Restarts a server that runs without its options. Call it first. */

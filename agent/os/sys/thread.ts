@@ -1,4 +1,4 @@
-// Starts agent/thread/worker.ts or compiler.ts as a thread, both from source and inside the
+// Starts agent/thread/main.ts or compiler.ts as a thread, both from source and inside the
 // executable.
 import { isBun } from "./runtime.ts";
 
@@ -16,7 +16,7 @@ export interface ThreadPort<In, Out> {
  * In an executable or bundle, the thread's file is a separate entry point. Its path is relative to
  * the bundle's root, which contains this file.
  */
-function workerUrl(name: "worker" | "compiler" = "worker"): URL {
+function workerUrl(name: "main" | "compiler" = "main"): URL {
   const here = import.meta.url;
   return here.endsWith(".ts")
     ? new URL(`../../thread/${name}.ts`, here)
