@@ -9,11 +9,11 @@
 // or when their buffer is full.
 
 import { assert } from "../../base/assert.ts";
-import { clearArray } from "../../base/clear-array.ts";
 import { copyBytes } from "../../base/copy-bytes.ts";
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import type { Arena } from "../sys/ffi.ts";
 import { type Libc, MSG_NOSIGNAL } from "../sys/libc.ts";
+import { clearArray } from "./clear-array.ts";
 import { NOT_RUN, Ring } from "./uring.ts";
 
 /**

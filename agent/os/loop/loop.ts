@@ -3,7 +3,7 @@
 // registered in ours (an epoll fd is readable while it has ready events), so one epoll_wait sleeps
 // for both. When the runtime has work we return to it, and setImmediate resumes us after one
 // iteration of its loop.
-import { clearArray } from "../../base/clear-array.ts";
+
 import type { Clock } from "../../base/clock.ts";
 import { TimerWheel } from "../../base/timer-wheel.ts";
 import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
@@ -21,6 +21,7 @@ import {
   PR_SET_TIMERSLACK,
 } from "../sys/libc.ts";
 import { PROMISE_POLL_MS, RUNTIME_ITERATIONS } from "../sys/runtime.ts";
+import { clearArray } from "./clear-array.ts";
 import { BATCH_BYTES, IoBatch, RECEIVES_MAX, type Receiver } from "./io-batch.ts";
 import type { LoopDescriptors } from "./leaked-fds.ts";
 import { findRuntimeEpoll } from "./runtime-epoll.ts";

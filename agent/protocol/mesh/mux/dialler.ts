@@ -61,7 +61,7 @@ export class MuxDialler {
   /** Adds the stream to a session, and returns that session. */
   add(stream: MuxStream, target: MeshTarget): MuxSession {
     const session = this.#sessionIn(this.#groupFor(target, stream.type === "tcp"));
-    if (session.streamCount === 0 && !session.isConnecting) this.#setTimeout(session, undefined);
+    if (session.streamCount === 0 && !session.isConnecting) this.#expireAfter(session, undefined);
     session.add(stream);
     return session;
   }
@@ -131,7 +131,7 @@ export class MuxDialler {
       onOpen: (session) => {
         settled();
         if (session.streamCount === 0) this.#onEmpty(session);
-        else this.#setTimeout(session, undefined);
+        else this.#expireAfter(session, undefined);
       },
       onRetired: (session) => {
         leave(session);
@@ -145,14 +145,14 @@ export class MuxDialler {
       onEmpty: (session) => this.#onEmpty(session),
       onOver: (session) => {
         leave(session);
-        this.#setTimeout(session, undefined);
+        this.#expireAfter(session, undefined);
         this.sessions.delete(session);
         settled();
       },
     };
     const session = new MuxSession(this.#deps, events, target);
     sessions.push(session);
-    this.#setTimeout(session, CONNECT_MS);
+    this.#expireAfter(session, CONNECT_MS);
     session.connection = this.#deps.network.dial({ ...target, alpn: this.#sessionAlpn }, session);
     return session;
   }
@@ -160,15 +160,15 @@ export class MuxDialler {
   #onEmpty(session: MuxSession): void {
     if (session.isConnecting) session.reset();
     else if (session.retirement === "none")
-      this.#setTimeout(session, session.target?.dedicatedTo === undefined ? IDLE_MS : CONNECT_MS);
+      this.#expireAfter(session, session.target?.dedicatedTo === undefined ? IDLE_MS : CONNECT_MS);
     else {
-      this.#setTimeout(session, CLOSE_MS);
+      this.#expireAfter(session, CLOSE_MS);
       session.close();
     }
   }
 
   /** At the timeout a session is retired, or reset if it is closing. */
-  #setTimeout(session: MuxSession, ms: number | undefined): void {
+  #expireAfter(session: MuxSession, ms: number | undefined): void {
     const expire = (): void =>
       session.retirement === "none" || session.isConnecting ? session.retire() : session.reset();
     this.sessions.get(session)?.cancel();
