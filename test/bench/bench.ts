@@ -1,6 +1,6 @@
 // `npm run bench [-- OPTIONS]` runs the data plane benchmark, and prints the rows of each case.
 //   --only CASE,...   cases of case-list.ts, or `targets` for those against the baseline
-//   --rounds N        turns of each contender; --seconds N: of each turn; --warm-up N: seconds before them
+//   --rounds N        turns of each contender; --seconds N: of each turn; --warm-up N: the most seconds before them
 //   --brief           fewer peers and sizes
 //   --meshctl FILE    the executable to measure, instead of a new build
 //   --old FILE        an executable or a git revision, instead of the baseline
@@ -26,7 +26,7 @@ const { values } = parseArgs({
     only: { type: "string" },
     rounds: { type: "string", default: "7" },
     seconds: { type: "string", default: "0.7" },
-    "warm-up": { type: "string", default: "3" },
+    "warm-up": { type: "string", default: "6" },
     brief: { type: "boolean", default: false },
     meshctl: { type: "string" },
     write: { type: "boolean", default: false },

@@ -130,7 +130,7 @@ export function h2loadAnswers(
   args: readonly string[],
   { programs, apartSeconds } = { programs: 1, apartSeconds: 0 },
 ): { readonly startMs: number; readonly status: number; readonly ms: number }[] {
-  const logs = Array.from({ length: programs }, (_, i) => `${DIRECTORY}/h2load-${i}.log`);
+  const logs = Array.from({ length: programs }, (_, i) => `${DIRECTORY}/h2load-${i}.tsv`);
   for (const log of logs) {
     writeFileSync(log, "");
     chmodSync(log, 0o666); // h2load runs as the client's user.

@@ -6,7 +6,8 @@ import { median, wrk } from "../measure.ts";
 import { CLIENT_UID, type Mesh } from "../mesh.ts";
 import { OPAQUE_PORT, type Peers, SMALL_PORT } from "../peers.ts";
 import type { Row } from "../table.ts";
-import { type Contender, type Pace, warmUpOf } from "./load-cases.ts";
+import { warmUpTurns } from "../warm-up.ts";
+import type { Contender, Pace } from "./load-cases.ts";
 
 const CONNECTIONS = 64;
 const PATH = "/100";
@@ -75,13 +76,12 @@ export async function inTurns(
   headers: readonly string[],
 ): Promise<Cost[]> {
   const found = contenders.map((): Cost[] => []);
-  for (let round = -1; round < pace.rounds; round++) {
-    for (const [i, contender] of contenders.entries()) {
-      const seconds = round < 0 ? warmUpOf(contender, pace) : pace.seconds;
-      const cost = oneTurn(contender, seconds, headers);
-      if (round >= 0) found[i]?.push(cost);
-    }
-  }
+  for (const contender of contenders)
+    for (const _ of warmUpTurns(contender.pids, pace.warmUpSeconds))
+      oneTurn(contender, pace.seconds, headers);
+  for (let round = 0; round < pace.rounds; round++)
+    for (const [i, contender] of contenders.entries())
+      found[i]?.push(oneTurn(contender, pace.seconds, headers));
   return found.map((one) => ({
     cpu: median(one.map(({ cpu }) => cpu)),
     perSecond: median(one.map(({ perSecond }) => perSecond)),

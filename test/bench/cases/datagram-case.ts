@@ -18,6 +18,7 @@ import { CLIENT_UID, declare, type Mesh, vipOf } from "../mesh.ts";
 import { write } from "../peers.ts";
 import { program } from "../programs.ts";
 import type { Row } from "../table.ts";
+import { warmUpTurns } from "../warm-up.ts";
 import type { Contender, Pace } from "./load-cases.ts";
 
 /** The echo server's ports. The first is declared to the mesh, and nginx uses the second. */
@@ -94,7 +95,9 @@ export async function datagramCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   for (const who of contenders)
     await until(`datagrams by ${who.name}`, () => ask(who, 0.2).answered > 0);
   const found = contenders.map((): Cost[] => []);
-  for (let round = -1; round < pace.rounds; round++) {
+  for (const contender of contenders)
+    for (const _ of warmUpTurns(contender.pids, pace.warmUpSeconds)) ask(contender, pace.seconds);
+  for (let round = 0; round < pace.rounds; round++) {
     contenders.forEach((who, i) => {
       const before = cpuMicros(who.pids);
       const { answered, lost } = ask(who, pace.seconds);
@@ -102,7 +105,7 @@ export async function datagramCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
         throw new Error(`datagrams by ${who.name}: ${lost} lost, ${answered} answered`);
       const carried = 2 * answered; // Counts both the request and the reply.
       const cpu = (cpuMicros(who.pids) - before) / carried;
-      if (round >= 0) found[i]?.push({ cpu, perSecond: carried / pace.seconds });
+      found[i]?.push({ cpu, perSecond: carried / pace.seconds });
     });
   }
   const [ours, nginx, sealed] = found.map((one) => ({

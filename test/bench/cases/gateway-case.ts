@@ -141,7 +141,7 @@ const byWrk = (name: string, headers: readonly string[]): LoadCase => ({
   name,
   load: ({ address, port }, seconds) =>
     wrk("a", CLIENT_UID, `https://${address}:${port}/1k`, {
-      connections: 64,
+      connections: 8,
       seconds,
       headers: [`Host: ${HOST}`, ...headers],
     }),

@@ -7,11 +7,12 @@ import { http1Requests, type LoadResult, median, memoryOf, wrk } from "../measur
 import { CLIENT_UID, type Mesh } from "../mesh.ts";
 import { BACKEND_PORT, HOP_PORT, PAIR_PORT, type Peers } from "../peers.ts";
 import type { Row } from "../table.ts";
+import { warmUpTurns } from "../warm-up.ts";
 
 export interface Pace {
   readonly rounds: number;
   readonly seconds: number;
-  /** Load before the first round. An agent compiles its hot code on the core that serves requests. */
+  /** The longest warm-up of a contender. */
   readonly warmUpSeconds: number;
   /** Whether `--old` names an executable. */
   readonly hasOld?: boolean;
@@ -32,10 +33,6 @@ export interface Contender {
 const OLD = "old";
 /** Targets against the older executable. Two runs of the same executable differ by less. */
 const OLD_ASKED = { must: 1.05, goal: 1 };
-
-/** Only agents compile code. The other proxies need one turn, to open their connections. */
-export const warmUpOf = ({ name }: Contender, pace: Pace): number =>
-  ["ironmesh", "baseline", OLD].includes(name) ? pace.warmUpSeconds : pace.seconds;
 
 interface HttpRound extends LoadResult {
   readonly cpu: number;
@@ -146,10 +143,9 @@ export function httpRows(
   tail: Asked = TAIL,
 ): Row[] {
   const rounds = contenders.map((): HttpRound[] => []);
-  for (const contender of contenders) {
-    const untilMs = performance.now() + warmUpOf(contender, pace) * 1_000;
-    while (performance.now() < untilMs) what.load(contender, pace.seconds);
-  }
+  for (const contender of contenders)
+    for (const _ of warmUpTurns(contender.pids, pace.warmUpSeconds))
+      what.load(contender, pace.seconds);
   for (let round = 0; round < pace.rounds; round++) {
     contenders.forEach((contender, i) => {
       rounds[i]?.push(httpRound(what, contender, pace.seconds));

@@ -10,6 +10,7 @@ import { median, wrk } from "../measure.ts";
 import { CLIENT_UID, declare, type Mesh, PLUGIN_DIRECTORY } from "../mesh.ts";
 import { BACKEND_PORT } from "../peers.ts";
 import type { Row } from "../table.ts";
+import { warmUpTurns } from "../warm-up.ts";
 import type { Pace } from "./load-cases.ts";
 
 const SCRIPT = `
@@ -71,7 +72,8 @@ export async function pluginCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   });
   for (const hops of [ours, envoys])
     for (const [i, hop] of hops.entries()) await expectPlugin(hop, i !== 1);
-  for (const hop of ours) cpuOf(hop, 1.5 * pace.warmUpSeconds);
+  for (const hop of ours)
+    for (const _ of warmUpTurns([hop.pid], pace.warmUpSeconds)) cpuOf(hop, pace.seconds);
   for (const hop of [...envoys, ...ours]) cpuOf(hop, pace.seconds);
   const rounds = Array.from({ length: pace.rounds }, () =>
     [ours, envoys].map((hops) => hops.map((hop) => cpuOf(hop, pace.seconds))),

@@ -15,12 +15,13 @@ import { median, wrk } from "../measure.ts";
 import { CLIENT_UID, countersOf, declare, type Mesh, meshctl } from "../mesh.ts";
 import { BACKEND_PORT } from "../peers.ts";
 import type { Row } from "../table.ts";
+import { warmUpTurns } from "../warm-up.ts";
 import type { Pace } from "./load-cases.ts";
 
 const UID = 62_350;
 const FIRST_PORT = 8491;
 const PER_SECOND = 1_000_000;
-const WARM_UP_ROUNDS = 3;
+const WARM_UP_ROUNDS = 1;
 
 /** The limit has a workload of its own, so that both hops share one warm agent. */
 const RESOURCES = `
@@ -53,6 +54,8 @@ export async function quotaCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
     { url, uid: UID, pids: [mesh.agents.a, mesh.server] },
   ];
   const envoys = await startEnvoys(program);
+  for (const hop of ours)
+    for (const _ of warmUpTurns([mesh.agents.a], pace.warmUpSeconds)) cpuOf(hop, pace.seconds);
   const rounds = Array.from({ length: WARM_UP_ROUNDS + pace.rounds }, () =>
     [ours, envoys].map((hops) => {
       const [plain = 0, limited = 0] = hops.map((hop) => cpuOf(hop, pace.seconds));

@@ -2,12 +2,13 @@
 // after adding 5,000 services, 1,000 policies and 2,000 gateway routes.
 
 import { cpuMicros } from "../cpu.ts";
-import { median, wrk } from "../measure.ts";
-import { CLIENT_UID, declare, type Mesh } from "../mesh.ts";
+import { median } from "../measure.ts";
+import { declare, type Mesh } from "../mesh.ts";
 import { BACKEND_PORT } from "../peers.ts";
 import type { Row } from "../table.ts";
+import { warmUpTurns } from "../warm-up.ts";
 import { declareEdge } from "./gateway-case.ts";
-import type { Contender, Pace } from "./load-cases.ts";
+import { byCount, type Contender, type Pace } from "./load-cases.ts";
 
 const SERVICES = 5_000;
 const POLICIES = 1_000;
@@ -23,14 +24,14 @@ export async function scaleCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   };
   const edge = await declareEdge(mesh);
   const cases = [
-    { name: "mTLS pair, 1 KB, c64", url: `http://${pair.address}:${pair.port}/1k`, of: pair },
-    { name: "edge, HTTPS, 1 KB, c64", url: `https://${edge.address}:${edge.port}/1k`, of: edge },
+    { name: "mTLS pair, 1 KB, c64", scheme: "http", of: pair },
+    { name: "edge, HTTPS, 1 KB, c64", scheme: "https", of: edge },
   ];
-  const small = cases.map(({ url, of }) => median(costs(url, of.pids, pace)));
+  const small = cases.map(({ scheme, of }) => median(costs(scheme, of, pace)));
   const more = [...services(), ...policies(), ...routes()];
   await declare("scale", more.join("---\n"));
-  return cases.map(({ name, url, of }, i) => {
-    const [before, after] = [small[i] ?? Number.NaN, median(costs(url, of.pids, pace))];
+  return cases.map(({ name, scheme, of }, i) => {
+    const [before, after] = [small[i] ?? Number.NaN, median(costs(scheme, of, pace))];
     return {
       name: `${name}, with ${SERVICES} services, ${POLICIES} policies and ${ROUTES} routes more`,
       measure: "CPU us/request",
@@ -44,16 +45,15 @@ export async function scaleCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   });
 }
 
-function costs(url: string, pids: readonly number[], pace: Pace): number[] {
-  const found: number[] = [];
-  for (let round = -1; round < pace.rounds; round++) {
-    const seconds = round < 0 ? pace.warmUpSeconds : pace.seconds;
-    const before = cpuMicros(pids);
-    const load = wrk("a", CLIENT_UID, url, { connections: CONNECTIONS, seconds });
+function costs(scheme: string, who: Contender, pace: Pace): number[] {
+  const requests = byCount("scale", CONNECTIONS, scheme);
+  for (const _ of warmUpTurns(who.pids, pace.warmUpSeconds)) requests.load(who, pace.seconds);
+  return Array.from({ length: pace.rounds }, () => {
+    const before = cpuMicros(who.pids);
+    const load = requests.load(who, pace.seconds);
     if (load.errors !== undefined) throw new Error(`scale: ${load.errors}`);
-    if (round >= 0) found.push((cpuMicros(pids) - before) / load.requests);
-  }
-  return found;
+    return (cpuMicros(who.pids) - before) / load.requests;
+  });
 }
 
 /** One ServiceEntry for each external service. */

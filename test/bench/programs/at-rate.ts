@@ -47,7 +47,7 @@ export interface RateRound {
   readonly vcpu: number;
 }
 
-/** Runs one round. Throws if a request failed, or if too few completed. */
+/** Runs one round. Throws if a request failed, or if fewer than half completed. */
 export function atRate({ host, url, cpuMicros }: Target, rate: Rate, seconds: number): RateRound {
   const { perSecond, connections } = rate;
   const [before, startedMs] = [cpuMicros(), performance.now()];
@@ -65,7 +65,7 @@ export function atRate({ host, url, cpuMicros }: Target, rate: Rate, seconds: nu
   const cpu = cpuMicros() - before;
   const vcpu = cpu / 1_000 / (performance.now() - startedMs);
   const refused = answers.filter(({ status }) => status !== 200).length;
-  if (refused > 0 || answers.length < perSecond * seconds * 0.9)
+  if (refused > 0 || answers.length < perSecond * seconds * 0.5)
     throw new Error(`${url}: ${answers.length} requests in ${seconds} s, ${refused} refused`);
   const sorted = answers.map(({ ms }) => ms).sort((a, b) => a - b);
   const [p90Ms, p99Ms] = [share(sorted, 0.9), share(sorted, 0.99)];

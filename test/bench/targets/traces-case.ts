@@ -42,7 +42,8 @@ export async function tracesCase(lab: Lab, pace: Pace): Promise<Row[]> {
   const meshes = await lab.meshes();
   for (const mesh of meshes) await lab.once(`traces ${mesh.site.a}`, () => enableTraces(mesh));
   // The code for sampled requests runs rarely, so the runtime compiles it late.
-  const series = await httpPairRounds(lab, { ...pace, warmUpSeconds: 3 * pace.warmUpSeconds });
+  await httpPairRounds(lab, pace);
+  const series = await httpPairRounds(lab, pace);
   await setTimeout(LAST_BATCH_MS);
   for (const mesh of meshes) await expectSpans(mesh);
   return compare(NAME, series, { measure: CPU, must: 0.9, goal: 0.75 });

@@ -1,8 +1,9 @@
 // Runs contenders in turns, and compares them round by round, because a machine's speed drifts.
-import { type Contender, type Pace, warmUpOf } from "../cases/load-cases.ts";
+import type { Contender, Pace } from "../cases/load-cases.ts";
 import { cpuMicros } from "../cpu.ts";
 import { median } from "../measure.ts";
 import type { Row } from "../table.ts";
+import { warmUpTurns } from "../warm-up.ts";
 
 /** The figures of one turn, by the name of their measure. */
 export type Figures = { readonly [measure: string]: number };
@@ -20,11 +21,8 @@ export async function alternate(
   turn: Turn,
 ): Promise<Series[]> {
   const { rounds, seconds } = pace;
-  for (const contender of contenders) {
-    const untilMs = performance.now() + warmUpOf(contender, pace) * 1_000;
-    do await turn(contender, seconds);
-    while (performance.now() < untilMs);
-  }
+  for (const contender of contenders)
+    for (const _ of warmUpTurns(contender.pids, pace.warmUpSeconds)) await turn(contender, seconds);
   const all = contenders.map((contender) => ({ ...contender, rounds: [] as Figures[] }));
   for (let round = 0; round < rounds; round++)
     for (const one of round % 2 === 0 ? all : all.toReversed())
