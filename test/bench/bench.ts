@@ -11,7 +11,7 @@ import { existsSync, writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { messageOf } from "../../agent/base/errors.ts";
 import { buildForDeno } from "./build.ts";
-import { CASES, TARGET_CASES } from "./case-list.ts";
+import { CASES, SHORTENED, TARGET_CASES } from "./case-list.ts";
 import type { Pace } from "./cases/load-cases.ts";
 import { buildNow, executableOf } from "./control/executables.ts";
 import { down, logTails } from "./hosts.ts";
@@ -103,7 +103,9 @@ async function main(): Promise<void> {
   if (names.some((name) => name in TARGET_CASES)) executableOf(values.old ?? BASELINE);
   const failed: string[] = [];
   for (const name of names) {
-    const rows = await runCase(name, meshctl, pace);
+    const isShortened = values.only === undefined && SHORTENED.names.includes(name);
+    const rounds = isShortened ? Math.min(pace.rounds, SHORTENED.rounds) : pace.rounds;
+    const rows = await runCase(name, meshctl, { ...pace, rounds });
     if (rows === undefined) failed.push(name);
     if (results === undefined) continue;
     results.cases[name] = rows ?? [];

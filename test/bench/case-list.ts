@@ -75,3 +75,9 @@ export const CASES: Cases = {
   scale: (lab, pace) => scaleCase(lab.mesh, pace),
   deno: denoCase,
 };
+
+/** A run of all cases gives these fewer rounds, to save time. The page's summary quotes none of them. */
+export const SHORTENED = {
+  rounds: 3,
+  names: ["long-http2", "hop", "bulk", "small", "edge", "datagrams", "arrivals", "refused"],
+};

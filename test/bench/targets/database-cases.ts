@@ -9,7 +9,7 @@ import { CLIENT_UID } from "../mesh.ts";
 import { OPAQUE_PORT } from "../peers.ts";
 import type { Row } from "../table.ts";
 import { contendersOf, POSTGRES, REDIS, runClient, unpacked } from "./apps.ts";
-import { alternate, compare, counted, withCpu } from "./turns.ts";
+import { alternate, compare, counted, type Figures, withCpu } from "./turns.ts";
 
 const CPU = "CPU us/request";
 const P99 = "p99 ms";
@@ -48,6 +48,10 @@ function costOf<T>(
   return [result, (micros - opening) / (each - 1) / load.connections];
 }
 
+/** Omits the rate of persistent connections, which includes the time to open them. */
+const figuresOf = (load: Load, micros: number, perSecond: number): Figures =>
+  load.isReconnecting === true ? { [CPU]: micros, [RATE]: perSecond } : { [CPU]: micros };
+
 /** redis-benchmark exits with an error if a connection or a command fails. */
 function redisGets(env: readonly string[], who: Contender, load: Load, count: number) {
   const shape = ["-c", `${load.connections}`, "-k", load.isReconnecting === true ? "0" : "1"];
@@ -74,7 +78,7 @@ export async function redisCase(
     const [figures, micros] = costOf(who, load, each, (n) =>
       redisGets(env, who, load, n * load.connections),
     );
-    return { [CPU]: micros, [RATE]: figures[RATE] };
+    return figuresOf(load, micros, figures[RATE]);
   });
   const series = await alternate(contenders, pace, turn);
   return compare(`Redis, ${nameOf(load)}`, series, { measure: CPU, ...target });
@@ -96,7 +100,7 @@ export async function postgresCase(lab: Lab, pace: Pace, load: Load): Promise<Ro
   const turn = counted(leastOf(load), (who, each) => {
     const [output, micros] = costOf(who, load, each, (n) => pgbench(who, ...shape, "-t", `${n}`));
     const perSecond = Number(/^tps = ([\d.]+)/m.exec(output)?.[1]);
-    return { [CPU]: micros, [RATE]: perSecond };
+    return figuresOf(load, micros, perSecond);
   });
   const series = await alternate(contenders, pace, turn);
   return compare(`PostgreSQL, ${nameOf(load)}`, series);
