@@ -106,6 +106,7 @@ for (const work of WORKS)
 test("each data thread file with a dynamic import uses the loop's waitFor()", () => {
   const folder = new URL("../../../thread/", import.meta.url);
   const forgetful = readdirSync(folder).filter((name) => {
+    if (name === "main.ts") return false; // its import ends before the loop exists
     const text = /(?<!\.test)\.ts$/.test(name) ? readFileSync(new URL(name, folder), "utf8") : "";
     return text.includes("import(") && !text.includes(".waitFor(");
   });
