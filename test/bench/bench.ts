@@ -86,6 +86,11 @@ function writePage(): void {
   for (const [path, text] of Object.entries(render(readResults()))) writeFileSync(path, text);
 }
 
+const paceOf = (name: string, pace: Pace): Pace =>
+  values.only === undefined && SHORTENED.names.includes(name)
+    ? { ...pace, rounds: Math.min(pace.rounds, SHORTENED.rounds) }
+    : pace;
+
 async function main(): Promise<void> {
   const names = wanted();
   const pace: Pace = {
@@ -103,9 +108,7 @@ async function main(): Promise<void> {
   if (names.some((name) => name in TARGET_CASES)) executableOf(values.old ?? BASELINE);
   const failed: string[] = [];
   for (const name of names) {
-    const isShortened = values.only === undefined && SHORTENED.names.includes(name);
-    const rounds = isShortened ? Math.min(pace.rounds, SHORTENED.rounds) : pace.rounds;
-    const rows = await runCase(name, meshctl, { ...pace, rounds });
+    const rows = await runCase(name, meshctl, paceOf(name, pace));
     if (rows === undefined) failed.push(name);
     if (results === undefined) continue;
     results.cases[name] = rows ?? [];

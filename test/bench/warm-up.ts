@@ -12,7 +12,11 @@ const JIT_THREAD = /^(JITWorker|V8)/;
  * Yields once for each turn of load that the caller must run: at least one, and then until the
  * compiler threads of these processes are nearly idle, or until `secondsMax` have passed.
  */
-export function* warmUpTurns(pids: readonly number[], secondsMax: number): Generator<void> {
+export function* warmUpTurns(
+  pids: readonly number[],
+  secondsMax: number,
+): Generator<void, void, void> {
+  if (secondsMax === 0) return yield; // Reads no process, so the turn may restart them.
   const untilMs = performance.now() + secondsMax * 1_000;
   for (;;) {
     const [all, before] = [cpuMicros(pids), jitMicros(pids)];
