@@ -1,5 +1,6 @@
 // Streams of @grpc/grpc-js, on Node. `serve PORT` starts the server. `get HOST:PORT BYTES`
 // receives that many bytes, and prints the seconds that it took. `put` sends them instead.
+import type { Http2Server } from "node:http2";
 import type { Writable } from "node:stream";
 import * as grpc from "@grpc/grpc-js";
 
@@ -8,7 +9,8 @@ const PATH = "/bench.Transfer/Get";
 const PUT_PATH = "/bench.Transfer/Put";
 const MESSAGE = Buffer.alloc(250_000, "x");
 /** The default window of 64 KB would limit the transfer without a mesh to 13 Mbit/s over 40 ms. */
-const OPTIONS = { "grpc-node.flow_control_window": 16 << 20, "grpc.enable_http_proxy": 0 };
+const WINDOW_BYTES = 16 << 20;
+const OPTIONS = { "grpc-node.flow_control_window": WINDOW_BYTES, "grpc.enable_http_proxy": 0 };
 const same = (message: Buffer): Buffer => message;
 
 async function send(call: Writable, total: number): Promise<void> {
@@ -45,6 +47,13 @@ if (verb === "serve") {
   server.register(PATH, serveGet, same, same, "serverStream");
   server.bindAsync(`0.0.0.0:${target}`, grpc.ServerCredentials.createInsecure(), (error) => {
     if (error !== null) throw error;
+    // A server ignores the option, and has no API for its windows.
+    const listeners: Map<Http2Server, unknown> = Reflect.get(server, "http2Servers");
+    for (const listener of listeners.keys())
+      listener.on("session", (session) => {
+        session.settings({ initialWindowSize: WINDOW_BYTES });
+        session.setLocalWindowSize(WINDOW_BYTES);
+      });
   });
 } else {
   const client = new grpc.Client(target, grpc.credentials.createInsecure(), OPTIONS);

@@ -43,8 +43,10 @@ export async function impairLink(
   return child;
 }
 
+/** The kernel's REDIRECT drops packets that arrive on an interface without an address. */
 function route(from: End, to: End): void {
   const input = `link set wan0 mtu 9000 txqueuelen 10000 up
+address add ${from.address}/32 dev wan0
 route add ${to.address}/32 dev wan0 src ${from.address}\n`;
   execFileSync("ip", ["-n", from.namespace, "-batch", "-"], { input });
 }
