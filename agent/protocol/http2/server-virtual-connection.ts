@@ -98,26 +98,6 @@ export class ServerVirtualConnection extends VirtualConnection {
   }
 
   protected override takeHead(bytes: Uint8Array, start: number, end: number): number {
-    const { encodedHeads } = this.wire.deps;
-    const cached =
-      this.tunnel === "none" ? encodedHeads.find(bytes, start, end, this.#isHead) : undefined;
-    if (cached === undefined) return this.#takeNew(bytes, start, end);
-    this.body.begin(cached);
-    this.sending = "body";
-    const at = this.wire.beginBlock(cached.blockLength);
-    const { out } = this.wire;
-    copy(cached.block, 0, cached.blockLength, out.bytes, at);
-    this.#endHead(at + cached.blockLength);
-    return start + cached.textLength;
-  }
-
-  #endHead(blockEnd: number): void {
-    const isLast = this.body.isDone;
-    this.wire.out.endBlock(this.streamId, blockEnd, isLast);
-    if (isLast) this.sent();
-  }
-
-  #takeNew(bytes: Uint8Array, start: number, end: number): number {
     const head = this.wire.deps.responseHead;
     const headEnd = readResponseHead(
       head,
@@ -143,10 +123,11 @@ export class ServerVirtualConnection extends VirtualConnection {
       out.endBlock(this.streamId, blockEnd, false);
       return headEnd;
     }
-    this.wire.deps.encodedHeads.insert(head, this.#isHead, out.bytes, at, blockEnd);
     this.body.begin(head);
     this.sending = "body";
-    this.#endHead(blockEnd);
+    const isLast = this.body.isDone;
+    out.endBlock(this.streamId, blockEnd, isLast);
+    if (isLast) this.sent();
     return headEnd;
   }
 

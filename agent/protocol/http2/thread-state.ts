@@ -3,7 +3,6 @@ import type { Timers } from "../../base/clock.ts";
 import type { Scratch } from "../../base/net/net.ts";
 import type { WindowBudget } from "../../base/net/window-budget.ts";
 import { HEAD_LIMITS, type HeadLimits, RequestHead, ResponseHead } from "../http1/head.ts";
-import { EncodedHeadCache } from "./encoded-head-cache.ts";
 import { MessageFacts } from "./frames/field-rules.ts";
 import { WriteBuffers } from "./frames/write-buffers.ts";
 import { FieldList } from "./hpack/field-list.ts";
@@ -39,7 +38,6 @@ export interface Http2Deps {
   readonly headLimits: HeadLimits;
   readonly requestHead: RequestHead;
   readonly responseHead: ResponseHead;
-  readonly encodedHeads: EncodedHeadCache;
   readonly webSocketKeys: WebSocketKeys;
   /** Reports an internal error, which closes the connection. */
   bug(error: unknown): void;
@@ -71,5 +69,4 @@ export const sharedByThread = (
   facts: new MessageFacts(),
   requestHead: new RequestHead(headersMax + FIELDS_ADDED_MAX),
   responseHead: new ResponseHead(headersMax + FIELDS_ADDED_MAX),
-  encodedHeads: new EncodedHeadCache(),
 });

@@ -18,18 +18,13 @@ export abstract class VirtualConnectionEnd {
   delivered: string[] = [];
   isOver = false;
   readonly #tasks: (() => void)[] = [];
-  /** Bytes written to the connection's stream. */
-  written: number[] = [];
   protected readonly stream: Stream = {
     handler: IGNORE,
     mesh: undefined,
     isOpen: true,
     peerAddress: "",
     peerPort: 0,
-    write: (bytes, start, end) => {
-      this.written.push(...bytes.subarray(start, end));
-      return end - start;
-    },
+    write: (_bytes, start, end) => end - start,
     pause() {},
     resume() {},
     endWrite() {},
