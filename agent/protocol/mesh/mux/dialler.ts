@@ -5,19 +5,17 @@ import type { MeshTarget, Network } from "../../../base/net/net.ts";
 import { MuxSession, type MuxSessionDeps, type MuxSessionEvents } from "./session.ts";
 import type { MuxStream } from "./stream.ts";
 
+/** Streams per session before another is dialled. They share packets only within a session. */
+const SPREAD_AT = 100;
 /**
- * Streams per session before another is dialled, because one thread of the peer serves a whole
- * session.
+ * The same for SPREAD_EARLY_MS after a host has retired a session. It does so when it adds a thread,
+ * and one thread serves a whole session.
  */
-const SPREAD_AT = 16;
+const SPREAD_EARLY_AT = 8;
+const SPREAD_EARLY_MS = 600_000;
 const SESSIONS_PER_TARGET_MAX = 4;
 /** Above this, more sessions are dialled even beyond SESSIONS_PER_TARGET_MAX. */
 const STREAMS_PER_SESSION = 256;
-/**
- * While another session is being dialled, an open one accepts up to this many streams, which saves
- * them the handshake.
- */
-const TAKES_MEANWHILE = 32;
 /** Idle timeout of a dialled session without streams. */
 const IDLE_MS = 60_000;
 /**
@@ -52,6 +50,8 @@ export class MuxDialler {
   readonly #sessionAlpn: string;
   readonly #deps: MuxDiallerDeps & MuxSessionDeps;
   readonly #groups = new Map<string, Group>();
+  /** The addresses to which SPREAD_EARLY_AT applies. */
+  readonly #spreading = new Map<string, Timer>();
 
   constructor(sessionAlpn: string, deps: MuxDiallerDeps & MuxSessionDeps) {
     this.#sessionAlpn = sessionAlpn;
@@ -107,16 +107,25 @@ export class MuxDialler {
 
   #sessionIn(group: Group): MuxSession {
     const { sessions } = group;
-    // Few streams stay together, because they share packets only within a session.
-    const least = sessions.find((one) => one.streamCount < SPREAD_AT) ?? leastBusy(sessions);
-    const count = least?.streamCount ?? 0;
-    const isBusy =
-      count >= STREAMS_PER_SESSION ||
-      (count >= SPREAD_AT && sessions.length < SESSIONS_PER_TARGET_MAX);
-    const next = least === undefined || isBusy ? this.#dialSession(group) : least;
+    const spreadAt = this.#spreading.has(group.target.address) ? SPREAD_EARLY_AT : SPREAD_AT;
+    const hasRoom = (one: MuxSession): boolean =>
+      one.streamCount < spreadAt && !one.writer.isBlocked;
+    const least = leastBusy(sessions);
+    const isAtLimit =
+      least !== undefined &&
+      sessions.length >= SESSIONS_PER_TARGET_MAX &&
+      least.streamCount < STREAMS_PER_SESSION;
+    const next = sessions.find(hasRoom) ?? (isAtLimit ? least : this.#dialSession(group));
     if (!next.isConnecting) return next;
+    // An open session takes more streams meanwhile, which saves them the wait for the handshake.
     const open = leastBusy(sessions.filter((one) => !one.isConnecting));
-    return open !== undefined && open.streamCount < TAKES_MEANWHILE ? open : next;
+    return open !== undefined && open.streamCount < 2 * spreadAt ? open : next;
+  }
+
+  #spreadEarly(address: string): void {
+    const timer = this.#deps.timers.after(SPREAD_EARLY_MS, () => this.#spreading.delete(address));
+    this.#spreading.get(address)?.cancel();
+    this.#spreading.set(address, timer);
   }
 
   #dialSession(group: Group, settled: () => void = () => {}): MuxSession {
@@ -135,6 +144,7 @@ export class MuxDialler {
       },
       onRetired: (session) => {
         leave(session);
+        if (session.hasPeerRetired) this.#spreadEarly(target.address);
         this.#deps.soon(() => this.#deps.onRetiring());
       },
       onRedial: (stream) => {

@@ -165,7 +165,7 @@ export class MuxPool implements Network {
    * thread.
    */
   spread(part: number): void {
-    let left = Math.floor(this.#accepted.size * part);
+    let left = Math.ceil(this.#accepted.size * part);
     for (const { session } of this.#accepted.all()) if (left-- > 0) session.retire();
   }
 

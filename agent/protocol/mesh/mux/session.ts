@@ -69,6 +69,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
   secret: Uint8Array | undefined;
   /** `asked`: we sent `retire`, and the peer has not acknowledged it yet. */
   retirement: "none" | "asked" | "retired" = "none";
+  /** The peer has sent `retire`. */
+  hasPeerRetired = false;
   readonly #deps: MuxSessionDeps;
   readonly #events: MuxSessionEvents;
   readonly #reader: FrameReader;
@@ -79,7 +81,6 @@ export class MuxSession implements StreamHandler, FrameEvents {
   #opensInRead = 0;
   /** Closed streams whose late frames have got a reset. One for each frame could overflow the writer. */
   readonly #resetIds = new Set<number>();
-  #hasPeerRetired = false;
   /** The stream whose payload is being read. Undefined if the payload is discarded. */
   #reading: MuxStream | undefined;
   #toleratesLoss = false;
@@ -325,8 +326,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
     } else if (kind === FRAME.secret && this.secret === undefined)
       this.secret = Uint8Array.from(bytes.subarray(at, at + SECRET_BYTES));
     else if (kind === FRAME.retired && this.retirement === "asked") this.retirement = "retired";
-    else if (kind === FRAME.retire && !this.#hasPeerRetired) {
-      this.#hasPeerRetired = true;
+    else if (kind === FRAME.retire && !this.hasPeerRetired) {
+      this.hasPeerRetired = true;
       this.retire();
       // Deferred, so that it follows the `open` frames of this loop iteration.
       this.#deps.soon(() => this.writer.writeControl(FRAME.retired, 0));

@@ -113,7 +113,7 @@ test("a busy connection gets a second one, and no stream waits while capacity is
   };
   dial();
   w.clock.pass(20);
-  for (let i = 1; i < 32; i++) expect(w.opensAtOnce(dial())).toBe(true);
+  for (let i = 1; i < 200; i++) expect(w.opensAtOnce(dial())).toBe(true);
   expect(w.opensAtOnce(dial())).toBe(false);
   w.clock.pass(20);
   expect(w.sessions).toHaveLength(2);
@@ -158,4 +158,33 @@ test("a stream opened just before the drain notice arrives is still served", () 
     expect(again?.outcome).toMatchObject({ got: 1_000, reason: undefined });
     expect([w.accepting.pollDrained(), w.sessions[0]?.isOpen]).toEqual([true, false]);
   }
+});
+
+test("64 streams share one connection, and spread over four after the server has added a thread", () => {
+  const w = streamWorld(15);
+  const dialAll = (): void => {
+    for (let i = 0; i < 64; i++) w.client.dial(TARGET, quiet);
+    w.clock.pass(100);
+  };
+  dialAll();
+  expect(w.sessions).toHaveLength(1);
+  w.accepting.spread(0.5);
+  w.clock.pass(100);
+  dialAll();
+  expect(w.sessions).toHaveLength(5);
+});
+
+test("new streams avoid a connection that a transfer blocks", () => {
+  const w = streamWorld(17);
+  w.serve(echo);
+  talk(w, 1, 2_000_000);
+  w.clock.pass(20);
+  w.sessions[0]?.pause();
+  talk(w, 2, 2_000_000);
+  w.clock.pass(100);
+  w.client.dial(TARGET, quiet); // starts the second connection
+  w.clock.pass(100);
+  const small = talk(w, 3, 100);
+  w.clock.pass(100);
+  expect(small.outcome.got).toBe(100);
 });
