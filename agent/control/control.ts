@@ -165,12 +165,12 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     onChange: reportStorage,
   });
   const credentials = new GatewaySecrets(deps);
-  const capabilities: string[] = [];
+  let capabilities: readonly string[] = []; // loaded below, before the session starts
   const session: ServerSession = new ServerSession(
     {
       host: host.host,
       agentVersion: config.agentVersion,
-      capabilities,
+      capabilities: () => capabilities,
       servers: host.servers,
     },
     {
@@ -202,7 +202,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   reporter.start();
   await applier.bootCompiled();
   // Only the hello needs them, and hashing all fields would delay the first request by 5 ms.
-  capabilities.push(...(await import("../policy/fail-closed/enforced-fields.ts")).ANNOUNCED);
+  capabilities = (await import("../policy/fail-closed/enforced-fields.ts")).ANNOUNCED;
   // Load the stored sources first, because the server does not resend units that the hello lists.
   applier
     .bootSources()

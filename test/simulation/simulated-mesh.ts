@@ -192,7 +192,7 @@ export class SimulatedAgent {
       {
         host: this.host,
         agentVersion: "test",
-        capabilities: SUPPORTED_KINDS,
+        capabilities: () => SUPPORTED_KINDS,
         servers: ["https://server"],
       },
       {

@@ -70,7 +70,7 @@ class World {
     {
       host: "vm-1",
       agentVersion: "1",
-      capabilities: ["a/b"],
+      capabilities: () => ["a/b"],
       servers: ["https://one", "https://two"],
     },
     {

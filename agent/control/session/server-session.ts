@@ -67,7 +67,7 @@ export interface SessionConfig {
   readonly host: string;
   readonly agentVersion: string;
   /** This agent's capabilities. See the hello message. */
-  readonly capabilities: readonly string[];
+  readonly capabilities: () => readonly string[];
   /** https URLs, tried in order. */
   readonly servers: readonly string[];
 }
@@ -262,7 +262,7 @@ export class ServerSession {
       type: "hello",
       agentVersion,
       host,
-      capabilities,
+      capabilities: capabilities(),
       features: [SESSION_PROTOCOL],
       ...applier.position,
       receipt: applier.receipt,
