@@ -207,6 +207,8 @@ function verdictText(verdict: Verdict, family: Family): string {
       return "-j RETURN";
     case "redirect":
       return `-j REDIRECT --to-ports ${verdict.port}`;
+    case "change_port":
+      return `-j DNAT --to-destination :${verdict.port}`;
     case "call":
       return `-j ${chainName(verdict.chain)}`;
     case "mark":

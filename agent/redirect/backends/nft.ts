@@ -98,8 +98,9 @@ function hookText({ table, isLate }: Chain, hook: Hook): string {
 function ruleLines(rule: Rule, families: readonly Family[]): string[] {
   const { verdict: to, matches } = rule;
   const isOfFamily =
-    ["tproxy", "keep_source", "keep_destination", "remember", "note_up"].includes(to.is) ||
-    "set" in to;
+    ["tproxy", "keep_source", "keep_destination", "change_port", "remember", "note_up"].includes(
+      to.is,
+    ) || "set" in to;
   const only = familyOf(rule);
   if (only !== undefined && !families.includes(only)) return [];
   const written: readonly Family[] =
@@ -232,6 +233,8 @@ function verdictText(verdict: Exclude<Verdict, { readonly is: "tproxy" }>, famil
       return "return";
     case "redirect":
       return `redirect to :${verdict.port}`;
+    case "change_port":
+      return `${ofFamily(family)} dnat ${family} to ${family} daddr : ${verdict.port}`;
     case "call":
       return `jump ${nftChainName(verdict.chain)}`;
     case "mark":

@@ -106,6 +106,12 @@ export const unreachable: Rule = {
   why: "destination host is unreachable",
 };
 
+const refuseLocal = (port: number): Rule => ({
+  matches: [tcp, { is: "marked", mark: REFUSED_MARK }, local],
+  verdict: { is: "change_port", port },
+  why: "no listener on this host",
+});
+
 /** Adds the rule that redirects a SYN refused by the agent to a closed port. */
 export const withRefused = (
   { listenerRange }: RedirectInput,
@@ -118,7 +124,7 @@ export const withRefused = (
     // the client.
     ...(chain.name === "owner"
       ? [{ matches: unreachable.matches, verdict: leave, why: "the guard rejects it" }]
-      : []),
+      : [refuseLocal(listenerRange[1])]),
     {
       matches: [tcp, { is: "marked", mark: REFUSED_MARK }],
       verdict: { is: "redirect", port: listenerRange[1] },

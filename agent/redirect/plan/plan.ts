@@ -182,7 +182,7 @@ function planOpen(input: RedirectInput): Chain[] {
   if (ports.length === 0) return [];
   const matches = [tcp, { is: "to_ports", ports }, local] as const;
   const why = "workloads of this host";
-  const inbound = { is: "redirect", port: input.inboundPort } as const;
+  const inbound = { is: "change_port", port: input.inboundPort } as const;
   const conflictRules = skipPortConflicts(input, "tcp");
   return [
     withRefused(input, planOwner(input)),
@@ -332,7 +332,7 @@ function planIn(input: RedirectInput): Chain {
   if (apps.length > 0) {
     rules.push({
       matches: [tcp, { is: "to_ports", ports: apps }, local],
-      verdict: { is: "redirect", port: input.inboundPort },
+      verdict: { is: "change_port", port: input.inboundPort },
       why: "workloads of this host",
     });
   }

@@ -86,6 +86,11 @@ export type Match =
 export type Verdict =
   | { readonly is: "return" }
   | { readonly is: "redirect"; readonly port: number }
+  /**
+   * Like `redirect`, but keeps a local destination address. REDIRECT uses an address of the incoming
+   * interface, and drops the packet if that has none, as with BGP unnumbered.
+   */
+  | { readonly is: "change_port"; readonly port: number }
   | { readonly is: "call"; readonly chain: ChainName }
   | { readonly is: "mark"; readonly mark: number }
   /** Assigns a conntrack zone. With `direction`, replies stay in the default zone. */

@@ -43,7 +43,7 @@ export async function impairLink(
   return child;
 }
 
-/** The kernel's REDIRECT drops packets that arrive on an interface without an address. */
+/** The baseline's REDIRECT drops packets that arrive on an interface without an address. */
 function route(from: End, to: End): void {
   const input = `link set wan0 mtu 9000 txqueuelen 10000 up
 address add ${from.address}/32 dev wan0
