@@ -484,7 +484,12 @@ test("a silent host behind a gateway does not block dials to other hosts behind 
 });
 
 test("a paused stream delivers nothing until it is resumed, then everything in order", async () => {
-  const sent = new Uint8Array(3_000_000).map((_, i) => (i * 7) & 255);
+  // The size of the last read varies with the length.
+  for (let bytes = 500_000; bytes < 640_000; bytes += 7_001) await sendToPausingReader(bytes);
+});
+
+async function sendToPausingReader(length: number): Promise<void> {
+  const sent = new Uint8Array(length).map((_, i) => (i * 7) & 255);
   const got: Uint8Array[] = [];
   const ended = Promise.withResolvers<void>();
   const server = serve((stream) => {
@@ -521,7 +526,7 @@ test("a paused stream delivers nothing until it is resumed, then everything in o
   await ended.promise;
   expect(Buffer.concat(got).equals(Buffer.from(sent))).toBe(true);
   server.stop();
-});
+}
 
 test("a peer whose app reads nothing for seconds keeps its connection and every byte, whether or not all fits into the kernel's buffers", async () => {
   const received: { stream: Stream; count: number; reason: CloseReason | undefined }[] = [];

@@ -6,6 +6,8 @@ import type { Loop } from "../loop/loop.ts";
 
 /** The stream is paused when more than this is received but unread. */
 const UNREAD_BYTES_MAX = 65_536;
+/** One TLS record. After a chunk of 64,000 bytes, Deno's TLS can report the end before the last bytes. */
+const CHUNK_BYTES_MAX = 16_384;
 
 /**
  * Takes ownership of the stream. After every event it yields to the runtime, so that TLS makes
@@ -35,7 +37,10 @@ export class StreamDuplex extends Duplex {
       onOpen: () => {},
       onData: (stream, bytes, start, end) => {
         this.#notifyFirst();
-        this.#isWanted = this.push(Buffer.from(bytes.slice(start, end).buffer));
+        // Copied first, because the plaintext may be delivered from the same region.
+        const copy = Buffer.from(bytes.slice(start, end).buffer);
+        for (let at = 0; at < copy.length; at += CHUNK_BYTES_MAX)
+          this.#isWanted = this.push(copy.subarray(at, at + CHUNK_BYTES_MAX));
         if (!this.#isWanted) stream.pause();
         this.#loop.yieldSoon();
       },

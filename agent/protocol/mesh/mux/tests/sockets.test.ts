@@ -57,7 +57,7 @@ async function until(holds: () => boolean, what: string): Promise<void> {
   const dueMs = Date.now() + 20_000;
   while (!holds()) {
     if (Date.now() > dueMs) throw new Error(`never: ${what}`);
-    await Bun.sleep(2);
+    await new Promise((resolve) => setTimeout(resolve, 2));
   }
 }
 
