@@ -28,9 +28,13 @@ const OUT_BYTES_MAX = 262_144;
 
 /** The limit of the kernel's unsent bytes. */
 const UNSENT_BYTES = 131_072;
-/** A connection that stays blocked for this long is slower than the thread. */
-const SLOW_MS = 2;
-/** That limit and the size of frames, for YIELD_MS after a small write has met a slow connection. */
+/**
+ * A connection is slow if it takes less than this in RATE_INTERVAL_MS, about 80 Mbit/s. A faster one
+ * also blocks when its peer is busy, and small frames would only add to that peer's work.
+ */
+const SLOW_BYTES = 1_000_000;
+const RATE_INTERVAL_MS = 100;
+/** The kernel's limit and the size of frames, for YIELD_MS after a small write has met a slow connection. */
 const YIELD_BYTES = 8_192;
 const YIELD_MS = 5_000;
 
@@ -56,7 +60,9 @@ export class FrameWriter {
   readonly #deps: FrameWriterDeps;
   /** Undefined before the connection has opened, and after it has closed. */
   #connection: Stream | undefined;
-  #blockedMs = 0;
+  #isSlow = false;
+  #intervalStartMs = 0;
+  #intervalBytes = 0;
   /** The stream whose large write has blocked the connection. */
   #blockedBy: WritingStream | undefined;
   #frameBytes = PAYLOAD_BYTES_MAX;
@@ -105,10 +111,19 @@ export class FrameWriter {
   #onBlockedWrite(stream: WritingStream, bytes: number): void {
     if (this.#blockedBy === undefined || this.#blockedBy === stream) return;
     this.#blockedBy.onDelayedOther();
-    const nowMs = this.#deps.clock.nowMs();
-    if (bytes > SMALL_WRITE_BYTES || nowMs - this.#blockedMs < SLOW_MS) return;
-    this.#yieldUntilMs = nowMs + YIELD_MS;
+    if (bytes > SMALL_WRITE_BYTES || !this.#isSlow) return;
+    this.#yieldUntilMs = this.#deps.clock.nowMs() + YIELD_MS;
     if (this.#frameBytes !== YIELD_BYTES) this.#setQueue(YIELD_BYTES, YIELD_BYTES);
+  }
+
+  #measureRate(): void {
+    const nowMs = this.#deps.clock.nowMs();
+    const intervals = (nowMs - this.#intervalStartMs) / RATE_INTERVAL_MS;
+    if (intervals < 1) return;
+    this.#isSlow = this.#intervalBytes < SLOW_BYTES * intervals;
+    if (!this.#isSlow) this.#yieldUntilMs = 0;
+    this.#intervalStartMs = nowMs;
+    this.#intervalBytes = 0;
   }
 
   #setQueue(frameBytes: number, unsentBytes: number): void {
@@ -178,10 +193,12 @@ export class FrameWriter {
 
   #flush(): void {
     if (this.#connection === undefined || this.#end === 0) return;
-    this.#start += this.#connection.write(this.#out, this.#start, this.#end);
+    const written = this.#connection.write(this.#out, this.#start, this.#end);
+    this.#start += written;
+    this.#intervalBytes += written;
     this.isBlocked = this.#start < this.#end;
     if (this.isBlocked) {
-      this.#blockedMs = this.#deps.clock.nowMs();
+      this.#measureRate();
       return;
     }
     this.#blockedBy = undefined;

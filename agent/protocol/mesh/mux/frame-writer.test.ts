@@ -1,0 +1,42 @@
+// Tests when a session shortens its queue for small writes.
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../../../test/support/base/virtual-clock.ts";
+import type { Stream } from "../../../base/net/net.ts";
+import { FrameWriter } from "./frame-writer.ts";
+
+const BULK = new Uint8Array(1 << 20);
+const streamOf = (id: number) => ({ id, writable() {}, onDelayedOther() {} });
+
+test("bulk data yields to small writes only while the connection is slow", () => {
+  const clock = new VirtualClock();
+  const writer = new FrameWriter({
+    clock,
+    soon: (task) => void clock.after(0, task),
+    onOverflow() {},
+  });
+  let [room, limit] = [0, 0];
+  const connection: Partial<Stream> = {
+    write(_, start, end) {
+      const count = Math.min(room, end - start);
+      room -= count;
+      return count;
+    },
+    limitUnsent(bytes) {
+      limit = bytes;
+    },
+  };
+  writer.open(connection as Stream);
+  const [bulk, small] = [streamOf(1), streamOf(2)];
+  /** Returns the queue's limit after a second in which the connection blocks for 10 ms at a time. */
+  const limitAt = (bytesPerMs: number): number => {
+    for (let i = 0; i < 100; i++) {
+      room = 10 * bytesPerMs;
+      writer.proceed();
+      writer.writeData(bulk, BULK, 0, BULK.length);
+      clock.pass(10);
+      writer.writeData(small, BULK, 0, 10);
+    }
+    return limit;
+  };
+  expect([2_500, 50_000, 2_500].map(limitAt)).toEqual([8_192, 131_072, 8_192]);
+});
