@@ -148,6 +148,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   );
   loop.onIdle = (): void => {
     streams.releaseMemory();
+    plane.context.buffers.releaseMemory();
     collectWhenWorthIt(loop);
   };
   const http2 = sharedByThread(config.http.headersMax, {

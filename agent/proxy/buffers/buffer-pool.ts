@@ -4,9 +4,10 @@
 const CLASSES = [256, 1024, 4096, 16_384, 73_728] as const;
 /**
  * Maximum free buffers per size class; the rest is garbage collected. Each in-flight request holds
- * one of the smallest, and a few HTTP/2 connections can have hundreds in flight.
+ * one of the smallest, and a few HTTP/2 connections can have hundreds in flight. Each stream of a
+ * blocked mux session holds one of the largest.
  */
-const FREE_MAX = [1024, 1024, 256, 128, 64] as const;
+const FREE_MAX = [1024, 1024, 256, 128, 256] as const;
 
 export class BufferPool {
   readonly #free: Uint8Array[][] = CLASSES.map(() => []);
@@ -24,6 +25,11 @@ export class BufferPool {
       if (bytes <= size) return this.#free[i]?.pop() ?? new Uint8Array(size);
     }
     return new Uint8Array(bytes);
+  }
+
+  /** Drops the free buffers of the largest class, for a thread that is idle. */
+  releaseMemory(): void {
+    this.#free.at(-1)?.splice(0);
   }
 
   give(buffer: Uint8Array): void {
