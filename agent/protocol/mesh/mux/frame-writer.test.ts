@@ -1,4 +1,4 @@
-// Tests when a session shortens its queue for small writes.
+// Tests how a session limits the kernel's queue.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../../test/support/base/virtual-clock.ts";
 import type { Stream } from "../../../base/net/net.ts";
@@ -7,7 +7,7 @@ import { FrameWriter } from "./frame-writer.ts";
 const BULK = new Uint8Array(1 << 20);
 const streamOf = (id: number) => ({ id, writable() {}, onDelayedOther() {} });
 
-test("bulk data yields to small writes only while the connection is slow", () => {
+function blockingLink() {
   const clock = new VirtualClock();
   const writer = new FrameWriter({
     clock,
@@ -27,16 +27,32 @@ test("bulk data yields to small writes only while the connection is slow", () =>
   };
   writer.open(connection as Stream);
   const [bulk, small] = [streamOf(1), streamOf(2)];
+  const writeSmall = (): number => {
+    writer.writeData(small, BULK, 0, 10);
+    return limit;
+  };
   /** Returns the queue's limit after a second in which the connection blocks for 10 ms at a time. */
-  const limitAt = (bytesPerMs: number): number => {
+  const limitAt = (bytesPerMs: number, hasSmallWrites: boolean): number => {
     for (let i = 0; i < 100; i++) {
       room = 10 * bytesPerMs;
       writer.proceed();
       writer.writeData(bulk, BULK, 0, BULK.length);
       clock.pass(10);
-      writer.writeData(small, BULK, 0, 10);
+      if (hasSmallWrites) writeSmall();
     }
     return limit;
   };
-  expect([2_500, 50_000, 2_500].map(limitAt)).toEqual([8_192, 131_072, 8_192]);
+  return { limitAt, writeSmall };
+}
+
+test("bulk data yields to small writes only while the connection is slow", () => {
+  const { limitAt } = blockingLink();
+  const limits = [2_500, 50_000, 2_500].map((rate) => limitAt(rate, true));
+  expect(limits).toEqual([8_192, 131_072, 8_192]);
+});
+
+test("the only writer may queue 20 ms of data, until another stream writes", () => {
+  const { limitAt, writeSmall } = blockingLink();
+  expect([2_500, 50_000].map((rate) => limitAt(rate, false))).toEqual([131_072, 1_000_000]);
+  expect(writeSmall()).toBe(131_072);
 });

@@ -3,7 +3,8 @@
 //
 // While the connection is blocked, bulk data yields: streams with large writes wait and are served
 // round robin, and small writes still join the output. They cannot overtake bytes in the kernel, so
-// that queue is limited, and shortened further while small writes wait on a slow link.
+// that queue is limited. It is shorter while small writes wait on a slow link, and longer while one
+// stream has the connection to itself.
 import type { Clock } from "../../../base/clock.ts";
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import type { Stream } from "../../../base/net/net.ts";
@@ -28,6 +29,8 @@ const OUT_BYTES_MAX = 262_144;
 
 /** The limit of the kernel's unsent bytes. */
 const UNSENT_BYTES = 131_072;
+/** The only writer may queue what the link carries in this time. Less leaves a long link idle. */
+const SOLE_WRITER_QUEUE_MS = 20;
 /**
  * A connection is slow if it takes less than this in RATE_INTERVAL_MS, about 80 Mbit/s. A faster one
  * also blocks when its peer is busy, and small frames would only add to that peer's work.
@@ -65,6 +68,10 @@ export class FrameWriter {
   #intervalBytes = 0;
   /** The stream whose large write has blocked the connection. */
   #blockedBy: WritingStream | undefined;
+  #lastWriterId = 0;
+  /** True if several streams have written in this interval. */
+  #isShared = false;
+  #unsentBytesMax = UNSENT_BYTES;
   #frameBytes = PAYLOAD_BYTES_MAX;
   #yieldUntilMs = 0;
   #out: Uint8Array = NO_BYTES;
@@ -91,6 +98,7 @@ export class FrameWriter {
 
   /** Returns how many of bytes[start..end) were accepted. If not all, writable() follows. */
   writeData(stream: WritingStream, bytes: Uint8Array, start: number, end: number): number {
+    if (stream.id !== this.#lastWriterId) this.#onOtherWriter(stream);
     if (this.isBlocked) this.#onBlockedWrite(stream, end - start);
     else if (this.#frameBytes === YIELD_BYTES && this.#deps.clock.nowMs() > this.#yieldUntilMs)
       this.#setQueue(PAYLOAD_BYTES_MAX, UNSENT_BYTES);
@@ -108,6 +116,12 @@ export class FrameWriter {
     return at - start;
   }
 
+  #onOtherWriter(stream: WritingStream): void {
+    this.#lastWriterId = stream.id;
+    this.#isShared = true;
+    if (this.#unsentBytesMax > UNSENT_BYTES) this.#setQueue(PAYLOAD_BYTES_MAX, UNSENT_BYTES);
+  }
+
   #onBlockedWrite(stream: WritingStream, bytes: number): void {
     if (this.#blockedBy === undefined || this.#blockedBy === stream) return;
     this.#blockedBy.onDelayedOther();
@@ -122,12 +136,18 @@ export class FrameWriter {
     if (intervals < 1) return;
     this.#isSlow = this.#intervalBytes < SLOW_BYTES * intervals;
     if (!this.#isSlow) this.#yieldUntilMs = 0;
+    if (!this.#isShared && this.#frameBytes !== YIELD_BYTES) {
+      const bytesPerMs = Math.floor(this.#intervalBytes / (nowMs - this.#intervalStartMs));
+      this.#setQueue(PAYLOAD_BYTES_MAX, Math.max(UNSENT_BYTES, bytesPerMs * SOLE_WRITER_QUEUE_MS));
+    }
+    this.#isShared = false;
     this.#intervalStartMs = nowMs;
     this.#intervalBytes = 0;
   }
 
   #setQueue(frameBytes: number, unsentBytes: number): void {
     this.#frameBytes = frameBytes;
+    this.#unsentBytesMax = unsentBytes;
     this.#connection?.limitUnsent?.(unsentBytes);
   }
 
