@@ -6,7 +6,7 @@ import type { Loop } from "../loop/loop.ts";
 import { HANDSHAKE_STEPS } from "../sys/runtime.ts";
 
 /**
- * A client that waited longer has given up, or will before the handshake ends. The capacity goes to
+ * An agent that waited longer has given up, or will before the handshake ends. The capacity goes to
  * the other clients.
  */
 const WAIT_MS_MAX = 2_000;

@@ -20,8 +20,11 @@ import { acceptTls } from "./tls-runtime.ts";
 import { HANDLERS, type RawSocket, TlsStream, tlsParametersOf } from "./tls-stream.ts";
 import { type Trust, TrustWatcher } from "./trust/trust-watcher.ts";
 
-/** The same limits as in MeshTls. */
-const HANDSHAKE_TIMEOUT_MS = 5_000;
+/**
+ * Includes the wait in the handshake queue. It is longer than between agents, because a gateway's
+ * client cannot fail over, and may need several retransmissions.
+ */
+const HANDSHAKE_TIMEOUT_MS = 15_000;
 const HANDSHAKES_MAX = 1_024;
 
 export type GatewayTlsRefusal = MeshRefusal | "wrong_name" | "wrong_certificate";
@@ -104,10 +107,6 @@ export class GatewayTls {
       caller,
       handshakeSteps: 2, // the ClientHello, then the client's Finished
       beginHandshake: begin,
-      refuseHandshake: () => {
-        this.#refuse(stream, "overloaded");
-        this.#loop.closeLater(fd);
-      },
     };
     if (handshakeQueueOf(this.#loop).request(waiter)) begin();
   }

@@ -273,6 +273,22 @@ describe.skipIf(!can)("an agent at the edge", () => {
     }
   });
 
+  fullTierTest("completes the handshake of a client that needs 6 s for it", async () => {
+    const program = `
+      const tcp = require("node:net").connect(443, "${ADDRESS.a}");
+      const socket = new (require("node:stream").Duplex)({
+        read() {},
+        write: (bytes, _, done) => tcp.write(bytes, done),
+      });
+      setTimeout(() => tcp.on("data", (bytes) => socket.push(bytes)), 6000);
+      require("node:tls")
+        .connect({ socket, servername: "shop.example.com", rejectUnauthorized: false })
+        .on("data", (bytes) => process.stdout.write(bytes, () => process.exit()))
+        .write("GET /status/201 HTTP/1.1\\r\\nhost: shop.example.com\\r\\n\\r\\n");`;
+    const { stdout } = await mesh.hosts.run("c", ["node", "-e", program], { uid: UID.outside });
+    expect(stdout).toStartWith("HTTP/1.1 201 ");
+  });
+
   fullTierTest("responds to all 20,000 HTTP/2 requests from h2load", async () => {
     const { env } = await PeerPrograms.unpack(mesh.hosts);
     const size = ["-n", "20000", "-c", "8", "-m", "50", "--connect-to", ADDRESS.a];
