@@ -130,6 +130,7 @@ export class TlsStream implements Stream, Watched {
   #isOpen = false;
   #isClosed = false;
   #isPaused = false;
+  #hasEnded = false;
   #hasPeerEnded = false;
   #hasDeliveredEnd = false;
   /**
@@ -292,6 +293,11 @@ export class TlsStream implements Stream, Watched {
     if (this.#isClosed) return;
     this.handshakeDone();
     this.#watch?.stop();
+    // The runtime closes once both directions have ended, even if a paused handler has more to read.
+    if (error === undefined && this.#hasEnded && this.#hasPeerEnded && !this.#hasDeliveredEnd) {
+      this.#socket = undefined; // #catchUp() reports the close
+      return;
+    }
     const wasOpen = this.#isOpen;
     this.#isClosed = true;
     const code = error?.code ?? "ECONNRESET";
@@ -349,9 +355,12 @@ export class TlsStream implements Stream, Watched {
     this.#socket?.resume();
     this.#loop.yieldSoon();
     this.#deliverEnd();
+    if (this.#hasDeliveredEnd && this.#socket === undefined) this.closed(undefined);
   }
   endWrite(): void {
-    if (this.isOpen) this.#socket?.shutdown();
+    if (!this.isOpen) return;
+    this.#hasEnded = true;
+    this.#socket?.shutdown();
   }
   close(): void {
     if (this.#isClosed) return;
