@@ -95,6 +95,14 @@ test("a closed connection uses no steps", () => {
   expect(iterate()).toEqual(["g", "h"]);
 });
 
+test("a client's closed connections all leave the queue in one turn", () => {
+  const { enqueue, iterate } = world();
+  for (const name of ["a", "b", "c x", "d x", "e x"]) enqueue(name, 2);
+  for (let i = 0; i < 100; i++) enqueue("evicted y", 2, false);
+  enqueue("f y", 2);
+  expect(iterate()).toEqual(["c x", "f y"]);
+});
+
 test("a handshake that waited longer than 2 s is rejected, and the next one starts", () => {
   const { enqueue, iterate, clock } = world();
   enqueue("a", 2);

@@ -83,15 +83,30 @@ export class HandshakeQueue {
     this.#stepsLeft = this.#stepsPerIteration;
     // A served client moves to the end of the map, so this same loop visits it again.
     for (const [caller, waiting] of this.#waiting) {
-      const [next] = waiting;
-      if (next !== undefined && next.waiter.handshakeSteps > this.#stepsLeft) break;
-      waiting.shift();
+      if (!this.#serveTurn(waiting)) break;
       this.#waiting.delete(caller);
       if (waiting.length > 0) this.#waiting.set(caller, waiting);
-      if (next !== undefined) this.#serve(next);
     }
     if (this.#waiting.size > 0) this.#scheduleDrain();
   };
+
+  /**
+   * Starts a client's next handshake. Returns false if too few steps are left. Closed connections do
+   * not end the turn, because they may hold a descriptor and count against no limit.
+   */
+  #serveTurn(waiting: Waiting[]): boolean {
+    const steps = this.#stepsLeft;
+    for (
+      let next = waiting[0];
+      next !== undefined && this.#stepsLeft === steps;
+      next = waiting[0]
+    ) {
+      if (next.waiter.handshakeSteps > steps) return false;
+      waiting.shift();
+      this.#serve(next);
+    }
+    return true;
+  }
 
   #serve({ since, waiter }: Waiting): void {
     const isLate = this.#loop.nowMs() - since > WAIT_MS_MAX;
