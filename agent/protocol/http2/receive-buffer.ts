@@ -106,11 +106,11 @@ export class ReceiveBuffer {
   }
 
   /**
-   * Defers the close until the queued data is delivered. Returns false if nothing is queued, so the
-   * caller closes now.
+   * Defers the close until the queued data and an open tunnel's end are delivered. Returns false if
+   * nothing is queued, so the caller closes now.
    */
   deferClose(reason: CloseReason): boolean {
-    if (this.isEmpty) return false;
+    if (this.isEmpty && !(this.#isEndDue && this.#vconn.tunnel === "open")) return false;
     this.#pendingClose = reason;
     return true;
   }

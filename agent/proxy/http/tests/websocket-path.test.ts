@@ -2,6 +2,7 @@
 // Upgrade.
 import { describe, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
+import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { app, settle, withRoute } from "../../../../test/support/http/http-conversation.ts";
 import { type Fields, GET_FIELDS, Http2End } from "../../../../test/support/http/http2-end.ts";
 import {
@@ -10,6 +11,7 @@ import {
   serverWorkload,
   VIP,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
+import { MovingMesh } from "../../../../test/support/mesh/moving-mesh.ts";
 import { CODE, SETTING } from "../../../protocol/http2/frames/frame.ts";
 
 const FIELDS: Fields = [
@@ -126,5 +128,40 @@ describe("a WebSocket over HTTP/2", () => {
       action: { is: "direct", status: 200, body: "teapot" },
     });
     expect(headers(dial(mesh))).toEqual([`RST 1 ${CODE.internalError}`]);
+  });
+});
+
+describe("a WebSocket over HTTP/2 whose destination agent restarts", () => {
+  function connect() {
+    const mesh = new MovingMesh({ protocol: "http", network: { windowBytes: 1_000 } });
+    const server = new TextEnd();
+    mesh.fabric.host("10.0.0.2").listen(8080, (stream) => server.attach(stream));
+    const { stream } = mesh.caller.connect({ address: VIP, port: 80 });
+    if (stream === undefined) throw new Error("the client has a stream");
+    const client = new Http2End("client").attach(stream);
+    client.headers(1, FIELDS, false);
+    mesh.pass(100);
+    server.send(switched(server.take()));
+    mesh.pass(100);
+    return { mesh, client, server };
+  }
+
+  test("loses no bytes if the client finishes and disconnects meanwhile", () => {
+    const { mesh, client, server } = connect();
+    server.end();
+    server.stream?.pause();
+    client.data(1, "x".repeat(10_000));
+    mesh.pass(500);
+    mesh.called.restart(500);
+    mesh.pass(200);
+    client.data(1, "", true);
+    client.end.end();
+    server.stream?.resume();
+    mesh.pass(30_000);
+    expect([server.text.length, server.closed, mesh.leftovers]).toEqual([
+      10_000,
+      { is: "ended" },
+      0,
+    ]);
   });
 });
