@@ -141,6 +141,7 @@ export class Resumption<Request extends Stream> implements Movable {
     const stream = this.#stream;
     assert(!stream.isAttached, "a stream must leave its session before it moves");
     const { unread } = stream.receiver;
+    this.#redial?.cancel();
     stream.reset();
     return { end: this.#record(this.#isAnnounced), unsent: NO_BYTES, unread };
   }
@@ -202,12 +203,6 @@ export class Resumption<Request extends Stream> implements Movable {
     if (this.#state === "pausing") this.#flow();
   }
 
-  /** The stream has closed. */
-  cancel(): void {
-    this.#redial?.cancel();
-    this.#redial = undefined;
-  }
-
   /** The stream flows on until its new session is open, so a failed dial costs it nothing. */
   #isolate(): void {
     const { deps, resumeId, isAttached } = this.#stream;
@@ -263,16 +258,24 @@ export class Resumption<Request extends Stream> implements Movable {
     else this.#startRedial(target);
   }
 
+  /** A reset of the stream does not stop the redial, because the peer's parked relay must get it. */
   #startRedial(target: MeshTarget): void {
     const stream = this.#stream;
     this.#redial = new Redial({ ...this.#record(this.#isAnnounced), target }, stream.deps, {
       onResumed: (request) => {
         this.#redial = undefined;
         stream.takeOver(request);
-        this.#sendAccept();
-        this.#flow();
+        if (stream.isOpen) {
+          this.#sendAccept();
+          this.#flow();
+          return;
+        }
+        stream.sendFrame(FRAME.accept); // without it, a reset would only end this attempt
+        stream.sendFrame(FRAME.reset);
+        stream.detach();
       },
       onNotResumed: (reason) => {
+        if (!stream.isOpen) return;
         stream.deps.onNotResumed(reason);
         stream.fail("ECONNRESET");
       },

@@ -201,7 +201,6 @@ export class MuxStream implements Stream {
     if (kind !== undefined) this.sendFrame(kind);
     this.#state = "closed";
     this.receiver.close();
-    this.#resumption?.cancel();
     this.detach();
   }
 

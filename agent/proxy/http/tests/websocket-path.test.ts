@@ -164,4 +164,13 @@ describe("a WebSocket over HTTP/2 whose destination agent restarts", () => {
       0,
     ]);
   });
+
+  test("is reset at the app soon if the client resets it meanwhile", () => {
+    const { mesh, client, server } = connect();
+    mesh.called.restart(500);
+    mesh.pass(200);
+    client.end.stream?.reset();
+    mesh.pass(4_000);
+    expect([server.closed?.is, mesh.called.lost, mesh.leftovers]).toEqual(["failed", [], 0]);
+  });
 });
