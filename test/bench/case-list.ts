@@ -43,8 +43,10 @@ export const TARGET_CASES: Cases = {
   "long-http2": http2LinkCase,
   "long-tcp": (lab, pace) => longLinkCase(lab, pace, "TCP"),
   traces: tracesCase,
-  "p99-same-port": (lab, pace) => besideBulkCase(lab, pace, true),
-  "p99-other-port": (lab, pace) => besideBulkCase(lab, pace, false),
+  "p99-same-port": (lab, pace) => besideBulkCase(lab, pace, { isSamePort: true }),
+  "p99-other-port": (lab, pace) => besideBulkCase(lab, pace, { isSamePort: false }),
+  "p99-slow-link": (lab, pace) =>
+    besideBulkCase(lab, pace, { isSamePort: true, linkMegabits: 100 }),
   "p99-loss": lossCase,
   start: startCase,
 };

@@ -110,16 +110,31 @@ export async function postgresCase(lab: Lab, pace: Pace, load: Load): Promise<Ro
 const RAMP_UP_MS = 150;
 const LARGE_VALUE_BYTES = 1_000_000;
 
+interface BulkTransfer {
+  readonly isSamePort: boolean;
+  /** Limits the link from the server. */
+  readonly linkMegabits?: number;
+}
+
 /**
  * Measures small calls while the same client downloads at full speed: large values from the same
  * Redis, or files from another TCP port. The transfer's speed is reported too, because a starved
  * transfer would improve the latency.
  */
-export async function besideBulkCase(lab: Lab, pace: Pace, isSamePort: boolean): Promise<Row[]> {
+export async function besideBulkCase(
+  lab: Lab,
+  pace: Pace,
+  { isSamePort, linkMegabits }: BulkTransfer,
+): Promise<Row[]> {
   const contenders = await contendersOf(lab, REDIS, { ...pace, isBrief: true });
   const env = await unpacked(lab, "redis");
   const fill = ["setrange", "large", `${LARGE_VALUE_BYTES - 1}`, "x"];
   for (const who of contenders) runClient(who, [...env, "redis-cli", ...endpoint(who), ...fill]);
+  if (linkMegabits !== undefined) {
+    const limit = `tc qdisc replace dev eth0 root tbf rate ${linkMegabits}mbit burst 32k latency 10ms`;
+    for (const { site } of await lab.meshes())
+      runToEnd(site.b, limit.split(" "), { core: LOAD_CORE });
+  }
   const small = counted(500, (who, count) => redisGets(env, who, { connections: 4 }, count));
   const series = await alternate(contenders, pace, async (who, seconds) => {
     const command = isSamePort
@@ -137,7 +152,8 @@ export async function besideBulkCase(lab: Lab, pace: Pace, isSamePort: boolean):
     return { ...figures, "bulk Mbit/s": megabits };
   });
   const name = `Redis beside a bulk transfer on ${isSamePort ? "the same" : "another"} port`;
-  return compare(name, series, { measure: P99, must: 1.2, goal: 1 });
+  const link = linkMegabits === undefined ? "" : `, ${linkMegabits} Mbit/s`;
+  return compare(name + link, series, { measure: P99, must: 1.2, goal: 1 });
 }
 
 const receivedBytes = (who: Contender): number =>
