@@ -95,23 +95,23 @@ export class HandshakeQueue {
    * not end the turn, because they may hold a descriptor and count against no limit.
    */
   #serveTurn(waiting: Waiting[]): boolean {
-    const steps = this.#stepsLeft;
-    for (
-      let next = waiting[0];
-      next !== undefined && this.#stepsLeft === steps;
-      next = waiting[0]
-    ) {
-      if (next.waiter.handshakeSteps > steps) return false;
+    for (let next = waiting[0]; next !== undefined; next = waiting[0]) {
+      if (next.waiter.handshakeSteps > this.#stepsLeft) return false;
       waiting.shift();
-      this.#serve(next);
+      if (this.#start(next)) break;
     }
     return true;
   }
 
-  #serve({ since, waiter }: Waiting): void {
-    const isLate = this.#loop.nowMs() - since > WAIT_MS_MAX;
-    if (isLate && waiter.refuseHandshake !== undefined) waiter.refuseHandshake();
-    else if (waiter.beginHandshake()) this.#stepsLeft -= waiter.handshakeSteps;
+  /** Returns false if the connection is refused or gone. */
+  #start({ since, waiter }: Waiting): boolean {
+    if (this.#loop.nowMs() - since > WAIT_MS_MAX && waiter.refuseHandshake !== undefined) {
+      waiter.refuseHandshake();
+      return false;
+    }
+    if (!waiter.beginHandshake()) return false;
+    this.#stepsLeft -= waiter.handshakeSteps;
+    return true;
   }
 }
 

@@ -2,7 +2,8 @@
 // only in a full handshake, and neither on resumption nor later.
 import type { Clock } from "../../base/clock.ts";
 import { PeerExpiry } from "../../base/net/peer-expiry.ts";
-import { type PeerCertificate, peerChainOf, type RawSocket } from "./tls-stream.ts";
+import { chainOf } from "./client-certificate.ts";
+import type { PeerCertificate, RawSocket } from "./tls-stream.ts";
 
 /** Reading a chain takes 0.15 ms, so the result is cached by leaf. A full cache is cleared. */
 const CACHED_MAX = 1_024;
@@ -23,7 +24,7 @@ export class ChainExpiries {
     if (endMs <= nowMs) {
       // Peers also send expired cross-certificates, which verification did not use.
       const verifiedSinceMs = socket.isSessionReused() ? nowMs - TICKET_LIFETIME_MAX_MS : nowMs;
-      const [, ...issuers] = peerChainOf(socket);
+      const [, ...issuers] = chainOf(socket.getPeerCertificate(false));
       const ends = issuers.map((one) => Date.parse(one.valid_to));
       endMs = Math.min(...ends.filter((one) => one > verifiedSinceMs));
       if (this.#issuersEndMs.size >= CACHED_MAX) this.#issuersEndMs.clear();

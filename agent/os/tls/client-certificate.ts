@@ -1,5 +1,5 @@
-// Formats a client certificate as one x-forwarded-client-cert element, as Envoy does for Istio's
-// gateways (SANITIZE_SET with cert, subject, uri and dns).
+// Reads a TLS client's certificate and chain. Formats the certificate as one x-forwarded-client-cert
+// element, as Envoy does for Istio's gateways (SANITIZE_SET with cert, subject, uri and dns).
 import type { X509Certificate } from "node:crypto";
 import type { CertificateFacts } from "../../base/net/tls-settings.ts";
 import { isBun } from "../sys/runtime.ts";
@@ -64,3 +64,25 @@ const hexOf = (char: string): string =>
   [...Buffer.from(char)]
     .map((byte) => `\\${byte.toString(16).padStart(2, "0").toUpperCase()}`)
     .join("");
+
+export interface ChainCertificate {
+  readonly valid_to: string;
+  /** DER. */
+  readonly raw: Uint8Array;
+  readonly issuerCertificate?: ChainCertificate;
+}
+
+/** BoringSSL's limit. */
+const CHAIN_LENGTH_MAX = 100;
+
+/** Leaf first. */
+export function chainOf(leaf: ChainCertificate | undefined): ChainCertificate[] {
+  const chain: ChainCertificate[] = [];
+  let at = leaf;
+  // A root is its own issuer.
+  while (at?.raw !== undefined && at !== chain.at(-1) && chain.length <= CHAIN_LENGTH_MAX) {
+    chain.push(at);
+    at = at.issuerCertificate;
+  }
+  return chain;
+}

@@ -26,7 +26,7 @@ import {
 } from "../loop/socket.ts";
 import { SOL_TCP, TCP_NOTSENT_LOWAT } from "../sys/libc.ts";
 import { releaseChunk } from "../sys/memory.ts";
-import { certificateFacts } from "./client-certificate.ts";
+import { type ChainCertificate, certificateFacts, chainOf } from "./client-certificate.ts";
 import { leaveToKernel, PeerWatch, type Watched } from "./dead-peer.ts";
 
 export interface PeerCertificate {
@@ -39,28 +39,6 @@ export interface PeerCertificate {
   /** Returns the certificate's name that matches `name`, if any. */
   checkHost?(name: string, options: { readonly subject: "never" }): string | undefined;
   checkIP?(address: string): string | undefined;
-}
-
-export interface ChainCertificate {
-  readonly valid_to: string;
-  /** DER. */
-  readonly raw: Uint8Array;
-  readonly issuerCertificate?: ChainCertificate;
-}
-
-/** BoringSSL's limit. */
-const CHAIN_LENGTH_MAX = 100;
-
-/** Leaf first. */
-export function peerChainOf(socket: RawSocket): ChainCertificate[] {
-  const chain: ChainCertificate[] = [];
-  let at = socket.getPeerCertificate(false);
-  // A root is its own issuer.
-  while (at?.raw !== undefined && at !== chain.at(-1) && chain.length <= CHAIN_LENGTH_MAX) {
-    chain.push(at);
-    at = at.issuerCertificate;
-  }
-  return chain;
 }
 
 /** There are few combinations, so all connections share their objects. */
@@ -171,7 +149,7 @@ export class TlsStream implements Stream, Watched {
     };
   }
   get peerChain(): readonly Uint8Array[] {
-    return this.#socket === undefined ? [] : peerChainOf(this.#socket).map(({ raw }) => raw);
+    return chainOf(this.#socket?.getPeerCertificate(false)).map(({ raw }) => raw);
   }
   /** The local address of the socket. */
   get localAddress(): string {
