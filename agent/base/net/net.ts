@@ -19,7 +19,7 @@ export const EDIT_HEADROOM = 8192;
 export const UNPROCESSED = "unprocessed";
 
 export type CloseReason =
-  /** Both directions closed normally. */
+  /** Both directions closed normally, and every received byte has been delivered. */
   | { readonly is: "ended" }
   /** RST, ETIMEDOUT, EPIPE and the like; `code` is the errno's name, or UNPROCESSED. */
   | { readonly is: "failed"; readonly code: string }

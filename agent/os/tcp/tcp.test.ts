@@ -96,6 +96,33 @@ function suite(usesUring: boolean): void {
     server.close();
   });
 
+  test("a batched read does not deliver the end to a stream that was paused meanwhile", async () => {
+    const server = echoServer();
+    const peer = { address: "127.0.0.1", port: server.port };
+    const fd = connectTcp(loop, peer.address, peer.port, undefined);
+    if (!fd.ok) throw new Error(fd.error);
+    const isEarly = await new Promise<boolean>((resolve) => {
+      let isPaused = true;
+      const stream = new TcpStream(loop, fd.value, quiet, peer, true);
+      stream.handler = {
+        ...quiet,
+        onOpen() {
+          stream.endWrite();
+          stream.pause();
+          stream.onReceived(RECEIVE_AT, 0);
+          isPaused = false;
+          stream.resume();
+        },
+        onEnd() {
+          stream.close();
+          resolve(isPaused);
+        },
+      };
+    });
+    expect(isEarly).toBe(false);
+    server.close();
+  });
+
   test("a refused connection is reported with its errno name", async () => {
     const reason = await new Promise<CloseReason>((resolve) => {
       const fd = connectTcp(loop, "127.0.0.1", 1, undefined);

@@ -180,7 +180,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   onReceived(at: number, result: number): void {
     if (this.#isOver) return;
-    if (result === NOT_RUN) {
+    if (result === NOT_RUN || (result === 0 && this.#reading === "paused")) {
       this.#isReadable = true;
       this.#queue();
     } else if (result <= 0) this.#onEmptyRead(-result);
