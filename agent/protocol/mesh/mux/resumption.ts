@@ -51,6 +51,7 @@ interface ResumableStream<Request extends Stream> {
   sendFrame(kind: FrameKind): void;
   proceed(): void;
   catchUp(): void;
+  watchLateReset(run: () => void): () => void;
   detach(): void;
   takeOver(request: Request): void;
   fail(code: string): void;
@@ -72,6 +73,7 @@ export class Resumption<Request extends Stream> implements Movable {
   /** Set once the stream has left its first session. */
   #id: string | undefined;
   #redial: Redial<Request> | undefined;
+  #unwatchLateReset: (() => void) | undefined;
   /** See MovedLink. */
   #isAnnounced = false;
   #isCheckpointed = false;
@@ -141,7 +143,7 @@ export class Resumption<Request extends Stream> implements Movable {
     const stream = this.#stream;
     assert(!stream.isAttached, "a stream must leave its session before it moves");
     const { unread } = stream.receiver;
-    this.#redial?.cancel();
+    this.#cancelRedial();
     stream.reset();
     return { end: this.#record(this.#isAnnounced), unsent: NO_BYTES, unread };
   }
@@ -178,6 +180,13 @@ export class Resumption<Request extends Stream> implements Movable {
     if (stream.sent < BULK_BYTES || ++this.#delays !== DELAYS_MAX) return;
     if (this.#target === undefined) stream.sendFrame(FRAME.isolate);
     else stream.deps.soon(() => this.#isolate());
+  }
+
+  /** The accepting end parks its relay at our `pause`, so only a redial can bring it the reset. */
+  onResetSent(): void {
+    if (this.#state !== "pausing" || this.#target === undefined) return;
+    this.#isAnnounced = true;
+    this.#startRedial(this.#target);
   }
 
   /** Returns true if the peer has only given up an attempt to resume. */
@@ -251,11 +260,29 @@ export class Resumption<Request extends Stream> implements Movable {
     this.#isAnnounced = isAnnounced;
     this.#isPeerCheckpointed = false;
     this.#suspend("detached");
+    const parks = target === undefined || (this.#isLeaving && this.#owner?.canPark === true);
+    if (!parks) this.#unwatchLateReset = stream.watchLateReset(() => this.#onLateReset());
     stream.detach();
     if (stream.ownEnd === "sent") stream.ownEnd = "due"; // the frame may be lost, and a second one is harmless
-    if (target === undefined || (this.#isLeaving && this.#owner?.canPark === true))
-      stream.deps.soon(() => this.#park());
+    if (parks) stream.deps.soon(() => this.#park());
     else this.#startRedial(target);
+  }
+
+  /** The peer has reset the stream after its `pause`, so it has parked no relay. */
+  #onLateReset(): void {
+    this.#cancelRedial();
+    this.#stream.fail("ECONNRESET");
+  }
+
+  #cancelRedial(): void {
+    this.#redial?.cancel();
+    this.#forgetRedial();
+  }
+
+  #forgetRedial(): void {
+    this.#unwatchLateReset?.();
+    this.#unwatchLateReset = undefined;
+    this.#redial = undefined;
   }
 
   /** A reset of the stream does not stop the redial, because the peer's parked relay must get it. */
@@ -263,7 +290,7 @@ export class Resumption<Request extends Stream> implements Movable {
     const stream = this.#stream;
     this.#redial = new Redial({ ...this.#record(this.#isAnnounced), target }, stream.deps, {
       onResumed: (request) => {
-        this.#redial = undefined;
+        this.#forgetRedial();
         stream.takeOver(request);
         if (stream.isOpen) {
           this.#sendAccept();
@@ -275,6 +302,7 @@ export class Resumption<Request extends Stream> implements Movable {
         stream.detach();
       },
       onNotResumed: (reason) => {
+        this.#forgetRedial();
         if (!stream.isOpen) return;
         stream.deps.onNotResumed(reason);
         stream.fail("ECONNRESET");

@@ -62,6 +62,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
   readonly copiesInput = true;
   readonly writer: FrameWriter;
   readonly ping: SessionPing;
+  /** Handlers for a reset of the streams that have left this session and are redialling, by id. */
+  readonly lateResets = new Map<number, () => void>();
   /** Undefined at the accepting end. */
   readonly target: MeshTarget | undefined;
   /** Set it to the result of the dial. */
@@ -293,6 +295,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   #onFrameOfClosed(kind: FrameKind, id: number): boolean {
     const needsReset = kind === FRAME.data || kind === FRAME.pause || kind === FRAME.isolate;
     if (kind === FRAME.ping) this.writer.writeControl(FRAME.pong, id);
+    else if (kind === FRAME.reset) this.lateResets.get(id)?.();
     else if (needsReset && !this.#resetIds.has(id)) {
       if (this.#resetIds.size >= STREAMS_MAX) this.#resetIds.clear();
       this.#resetIds.add(id);

@@ -41,6 +41,7 @@ interface ParentSession
   readonly retirement: "none" | "asked" | "retired";
   readonly writer: FrameWriter;
   readonly ping: SessionPing;
+  readonly lateResets: Map<number, () => void>;
   readonly secret: Uint8Array | undefined;
   /** Undefined at the accepting end. */
   readonly target: MeshTarget | undefined;
@@ -201,6 +202,7 @@ export class MuxStream implements Stream {
     if (kind !== undefined) this.sendFrame(kind);
     this.#state = "closed";
     this.receiver.close();
+    if (kind === FRAME.reset && this.isAttached) this.#resumption?.onResetSent();
     this.detach();
   }
 
@@ -253,6 +255,13 @@ export class MuxStream implements Stream {
     this.receiver.credit = 0;
     this.awaitsPong = false; // the pong may be lost, and a peer that resumes has reached its app
     this.#owesPong = false;
+  }
+
+  /** Calls `run` if the current session gets a reset after detach(). The result undoes that. */
+  watchLateReset(run: () => void): () => void {
+    const [id, handlers] = [this.id, this.#session?.lateResets];
+    handlers?.set(id, run);
+    return () => handlers?.delete(id);
   }
 
   /** Leaves the session without a frame. */
