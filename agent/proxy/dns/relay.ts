@@ -41,6 +41,15 @@ class Side implements StreamHandler {
     else if (this.#then === "go on") other?.stream?.resume();
     else if (this.#then === "end") stream?.endWrite();
     else stream?.close();
+    if (other === undefined || !this.#isDone || !other.#isDone) return;
+    // A socket does not close by itself when both directions have ended.
+    stream?.close();
+    other.stream?.close();
+    this.#onClosed();
+  }
+
+  get #isDone(): boolean {
+    return this.#then !== "go on" && this.#unsent.length === 0;
   }
 
   onOpen(stream: Stream): void {
@@ -64,8 +73,8 @@ class Side implements StreamHandler {
 }
 
 /**
- * Takes over `stream`. `received` holds the bytes already read from it. `onClosed` is called once
- * or twice.
+ * Takes over `stream`. `received` holds the bytes already read from it. `onClosed` may be called
+ * more than once.
  */
 export function relayDns(
   network: Pick<Network, "dial">,
