@@ -187,6 +187,7 @@ export class ReceiveBuffer {
     this.settle();
     if (!this.isEmpty || !vconn.isOpen) return;
     if (this.#isEndDue && vconn.tunnel === "open") {
+      if (this.#isPaused) return;
       this.#isEndDue = false;
       vconn.handler.onEnd(vconn);
     }
