@@ -125,6 +125,10 @@ function underDeno(deno: string): void {
     suites(["agent/os/tls/tunnel/tunnelled-tls.test.ts"]);
   });
 
+  test("a half-closed TLS stream closes without a reset", () => {
+    suites(["agent/os/tls/tests/graceful-close.test.ts"]);
+  });
+
   test("no client can delay the handshakes of others", () => {
     // Deno finishes with the silent clients before the test stalls the thread.
     const behind =

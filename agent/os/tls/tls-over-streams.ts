@@ -419,12 +419,14 @@ class StreamSocket implements RawSocket {
     }
     const limit = this.#loop.wheel.after(END_MAX_MS, () => this.terminate());
     socket.resume(); // discard any further data
-    socket.once("finish", () => {
+    const release = (): void => {
       limit.cancel();
       socket.destroy();
       this.transport.end(() => this.transport.destroy());
       this.#loop.yieldSoon();
-    });
+    };
+    if (socket.writableFinished) release();
+    else socket.once("finish", release);
     this.shutdown();
   }
   terminate(): void {
