@@ -165,7 +165,10 @@ export interface StreamHandler {
   onData(stream: Stream, bytes: Uint8Array, start: number, end: number): void;
   /** write() may accept more bytes. May be spurious. */
   onWritable(stream: Stream): void;
-  /** The peer half-closed the stream. Writing is still possible. */
+  /**
+   * The peer half-closed the stream. Writing is still possible. Once both directions have ended, the
+   * handler must call close(), because only some transports report onClose.
+   */
   onEnd(stream: Stream): void;
   /** Last event. The stream is already closed. */
   onClose(stream: Stream, reason: CloseReason): void;

@@ -92,6 +92,7 @@ export class GatewayTls {
         fd,
         data: stream,
         received: hello,
+        timeoutMs: HANDSHAKE_TIMEOUT_MS,
         tls: {
           secureContext: context.secureContext,
           requestCert: settings.clients !== undefined,

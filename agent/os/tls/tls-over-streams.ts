@@ -36,8 +36,8 @@ const HANDSHAKES_PER_ITERATION = 2;
 const HANDSHAKE_MAX_MS = 5_000;
 /** Limit for one write, and for encrypted but unsent bytes. Beyond it write() accepts nothing. */
 const UNSENT_BYTES_MAX = 65_536;
-/** How long a connection that we closed may wait for the peer's close. */
-const END_MAX_MS = 5_000;
+/** How long unsent bytes may linger after close(), as for plain TCP. */
+const END_MAX_MS = 30_000;
 
 /** The error for a client that disconnects before sending anything. */
 const RESET: TlsError = Object.assign(new Error("reset before TLS began"), { code: "ECONNRESET" });
@@ -118,7 +118,10 @@ export class TlsOverStreams implements TlsRuntime {
 }
 
 /** See acceptTls(). */
-export function acceptOver(loop: Loop, { fd, data, received, tls, socket }: AcceptOptions): void {
+export function acceptOver(
+  loop: Loop,
+  { fd, data, received, timeoutMs, tls, socket }: AcceptOptions,
+): void {
   const stream = new TcpStream(
     loop,
     fd,
@@ -134,6 +137,7 @@ export function acceptOver(loop: Loop, { fd, data, received, tls, socket }: Acce
   const server = new HandshakeServer(
     { secureContext, requestCert, rejectUnauthorized: false, ALPNProtocols },
     socket,
+    timeoutMs,
   );
   server.accept(accepted, () => {});
   loop.yieldSoon();
@@ -166,6 +170,7 @@ class HandshakeServer {
   constructor(
     settings: ListenOptions["tls"] | AcceptOptions["tls"],
     handlers: RawHandlers & Partial<Pick<ListenOptions["socket"], "serverName">>,
+    timeoutMs = HANDSHAKE_MAX_MS,
   ) {
     const own =
       "secureContext" in settings
@@ -181,7 +186,7 @@ class HandshakeServer {
       requestCert: settings.requestCert,
       rejectUnauthorized: false,
       allowHalfOpen: true,
-      handshakeTimeout: HANDSHAKE_MAX_MS,
+      handshakeTimeout: timeoutMs,
       // As wire format: RFC 7301 3.1.
       ALPNProtocols: settings.ALPNProtocols as unknown as string[],
       SNICallback: (name, callback) => {

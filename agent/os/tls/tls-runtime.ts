@@ -25,11 +25,12 @@ interface PlainSocket {
 const NOTHING = (): void => {};
 
 /** Terminates TLS on an accepted connection. */
-export function acceptTls(loop: Loop, { fd, data, received, tls, socket }: AcceptOptions): void {
+export function acceptTls(loop: Loop, options: AcceptOptions): void {
   if (tlsOverStreams !== undefined) {
-    tlsOverStreams.acceptOver(loop, { fd, data, received, tls, socket });
+    tlsOverStreams.acceptOver(loop, options);
     return;
   }
+  const { fd, data, received, tls, socket } = options;
   const initialData = Buffer.from(received);
   (globalThis as unknown as { Bun: { connect(options: object): Promise<unknown> } }).Bun.connect({
     fd,

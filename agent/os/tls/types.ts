@@ -59,6 +59,8 @@ export interface AcceptOptions {
   readonly data: RawSocket["data"];
   /** The bytes received from the client so far. */
   readonly received: Uint8Array;
+  /** The caller's limit for the handshake, so that the runtime applies no shorter one. */
+  readonly timeoutMs: number;
   readonly tls: {
     readonly secureContext: unknown;
     readonly requestCert: boolean;

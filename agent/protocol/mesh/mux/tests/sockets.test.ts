@@ -1,7 +1,7 @@
 // Tests TCP streams on real sockets and the runtime's TLS. A man in the middle can end either
 // direction with a FIN.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { createHash, randomBytes } from "node:crypto";
+import { createHash } from "node:crypto";
 import { once } from "node:events";
 import net from "node:net";
 import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
