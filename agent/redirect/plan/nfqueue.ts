@@ -106,34 +106,39 @@ export const unreachable: Rule = {
   why: "destination host is unreachable",
 };
 
-const refuseLocal = (port: number): Rule => ({
-  matches: [tcp, { is: "marked", mark: REFUSED_MARK }, local],
-  verdict: { is: "change_port", port },
-  why: "no listener on this host",
-});
+const refused: readonly Match[] = [tcp, { is: "marked", mark: REFUSED_MARK }];
 
-/** Adds the rule that redirects a SYN refused by the agent to a closed port. */
-export const withRefused = (
-  { listenerRange }: RedirectInput,
+/**
+ * Adds the rules that lead a SYN refused by the agent to a closed port. It gets the address that an
+ * accepted SYN would get, so that the guard and the host's firewall treat both alike.
+ */
+export function withRefused(
+  { listenerRange: [, port], containerBridges }: RedirectInput,
   chain: Chain,
   notes: readonly Rule[] = [],
-): Chain => ({
-  ...chain,
-  rules: [
+): Chain {
+  const redirect = (...more: readonly Match[]): Rule => ({
+    matches: [...refused, ...more],
+    verdict: { is: "redirect", port },
+    why: "no listener at the destination",
+  });
+  const outbound: Rule[] = [
     // The ICMP error must refer to the dialled address. For a redirected packet it would not reach
     // the client.
-    ...(chain.name === "owner"
-      ? [{ matches: unreachable.matches, verdict: leave, why: "the guard rejects it" }]
-      : [refuseLocal(listenerRange[1])]),
+    { matches: unreachable.matches, verdict: leave, why: "the guard rejects it" },
+    redirect(),
+  ];
+  const inbound: Rule[] = [
+    ...containerBridges.map((name) => redirect({ is: "in_interface", name })),
     {
-      matches: [tcp, { is: "marked", mark: REFUSED_MARK }],
-      verdict: { is: "redirect", port: listenerRange[1] },
-      why: "no listener at the destination",
+      matches: [...refused, local],
+      verdict: { is: "change_port", port },
+      why: "no listener on this host",
     },
-    ...notes,
-    ...chain.rules,
-  ],
-});
+  ];
+  const refusals = chain.name === "owner" ? outbound : inbound;
+  return { ...chain, rules: [...refusals, ...notes, ...chain.rules] };
+}
 
 /** For kernels that do not support the queue rule. */
 export const withoutHolds = (chains: readonly Chain[]): Chain[] =>
