@@ -168,6 +168,9 @@ test("a client host that lost its snapshot sends no plaintext to an endpoint", a
 });
 
 test("a DENY that cannot be stored is reported, enforced, and survives an upgrade without a server", async () => {
+  // The server has just restarted, and `apply --wait` does not wait for a disconnected host.
+  const isConnected = async () => (await mesh.status("b"))?.server.isConnected;
+  await eventually("b reconnects", isConnected, 60_000);
   const free = fill("agent-b");
   await expect(mesh.apply(deny("/secret"))).rejects.toThrow(/not stored.*\n.*b: .*disk is full/);
   expect(await plaintextCode("/secret")).toBe("403");
