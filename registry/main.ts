@@ -10,6 +10,7 @@ import { SystemdStatus } from "../agent/control/admin/systemd-status.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
+import { openMeshKeys } from "./ca/mesh-secret.ts";
 import { isHost, splitAdvertised } from "./http/server-names.ts";
 import { type RegistryConfig, startRegistry } from "./registry.ts";
 import type { MigrationSummary } from "./store/migrate.ts";
@@ -130,23 +131,14 @@ export const readSources = async (file: string) =>
  * run meanwhile.
  */
 export async function migrateServer(options: ServerOptions): Promise<MigrationSummary> {
-  const [
-    { migrateToConsul: moveToConsul, requireEmbeddedStore: refuseNothing },
-    { Issuer },
-    { CaFiles: AuthorityFiles },
-  ] = await Promise.all([
-    import("./store/migrate.ts"),
-    import("./ca/issuer.ts"),
-    import("./ca/ca-files.ts"),
-  ]);
-  const { stateDir, trustDomain = TRUST_DOMAIN_DEFAULT } = options;
-  refuseNothing(stateDir);
+  const { migrateToConsul, requireEmbeddedStore } = await import("./store/migrate.ts");
+  const { stateDir } = options;
+  requireEmbeddedStore(stateDir);
   const clock = systemClock();
   const nowMs = (): number => clock.wallMs();
-  const issuer = await Issuer.open(trustDomain, { files: new AuthorityFiles(stateDir), nowMs });
   const write = (line: string): void => void process.stderr.write(line);
-  return moveToConsul(
-    { ...consulOf(options), stateDir, epoch: 0, sealKey: issuer.storeSealKey },
+  return migrateToConsul(
+    { ...consulOf(options), stateDir, epoch: 0, sealKey: openMeshKeys(stateDir).store },
     { clock, timers: systemTimers(), log: new LineLog("warn", { write, wallMs: nowMs }) },
   );
 }

@@ -27,6 +27,7 @@ import { SessionStore } from "./auth/session-store.ts";
 import { CaFiles } from "./ca/ca-files.ts";
 import { gossipKeys } from "./ca/gossip-keys.ts";
 import { Issuer, LEAF_LIFETIME_MS, type ServerCredentials } from "./ca/issuer.ts";
+import { type MeshKeys, openMeshKeys } from "./ca/mesh-secret.ts";
 import { Vault } from "./ca/vault.ts";
 import type { ConsulCatalogLink } from "./catalog/consul.ts";
 import { EmbeddedCatalog } from "./catalog/embedded.ts";
@@ -41,6 +42,7 @@ import { RolloutController } from "./controllers/rollout-controller.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
 import { ServerSigner, startCertificateRenewal } from "./credentials/server-certificate.ts";
+import { requireSharedRoot } from "./credentials/shared-root.ts";
 import { SecretCodec } from "./credentials/stored-secrets.ts";
 import { isLive, LiveFeed } from "./dashboard/live.ts";
 import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
@@ -164,8 +166,12 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     nowMs: () => clock.wallMs(),
     ...(certificateLifetimeMs === undefined ? {} : { leafLifetimeMs: certificateLifetimeMs }),
   });
-  const store = await openStore(config, deps, issuer);
+  const meshKeys = openMeshKeys(config.stateDir);
+  const store = await openStore(config, deps, meshKeys);
   try {
+    const vault = new Vault(meshKeys.secrets);
+    if (config.consul !== undefined)
+      await requireSharedRoot(issuer.caSha256, { store, vault, clock });
     // A crash during a write can leave a copy of a key or token.
     for (const directory of [".", "ca"]) await removeDrafts(join(config.stateDir, directory));
     const operatorTokenFile = await ensureTokenFile(config.stateDir, {
@@ -199,9 +205,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       readSeries(seriesFile, log),
     );
     let gossip: GossipSession | undefined;
-    const vault = new Vault(issuer.vaultKey);
     let rollouts: RolloutController | undefined;
-    const receipts = new Receipts(issuer.storeSealKey);
+    const receipts = new Receipts(meshKeys.receipts);
     const hub: Hub = new Hub({
       receiptFor: (position) => receipts.issue(position),
       onReceipt: (receipt) => {
@@ -267,7 +272,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
     const steps = new AdoptController({ hub, meshSessions, mesh, store, clock, timers, log });
     const adoption = { steps, observations: new Observations(config.stateDir) };
-    const keys = rotateGossipKeys(issuer, hub, deps);
+    const keys = rotateGossipKeys(meshKeys, hub, deps);
     gossip = await joinPool(config, hub, deps);
     let port = 0;
     const isElsewhere = async (host: string): Promise<boolean> =>
@@ -576,9 +581,9 @@ const pluginAdmission =
     }).run();
   };
 
-function rotateGossipKeys(issuer: Issuer, hub: Hub, { clock, timers }: RegistryDeps): Timer {
+function rotateGossipKeys(keys: MeshKeys, hub: Hub, { clock, timers }: RegistryDeps): Timer {
   const check = (): Timer => {
-    hub.gossip.setKeys(gossipKeys(issuer.gossipSecret, clock.wallMs()));
+    hub.gossip.setKeys(gossipKeys(keys.gossip, clock.wallMs()));
     return timers.after(CHECK_MS, () => {
       timer = check();
     });
@@ -616,7 +621,7 @@ async function joinPool(
 async function openStore(
   config: RegistryConfig,
   deps: RegistryDeps,
-  issuer: Issuer,
+  keys: MeshKeys,
 ): Promise<Store> {
   // Unix time in seconds, so that a state that was lost and recreated still has a later epoch.
   const epoch = Math.floor(deps.clock.wallMs() / 1000);
@@ -624,10 +629,7 @@ async function openStore(
   const { stateDir, consul } = config;
   if (consul === undefined) return openEmbeddedStore({ stateDir, epoch, replaceEpoch });
   const { openConsulStore } = await import("./store/open-consul.ts");
-  return openConsulStore(
-    { ...consul, stateDir, epoch, replaceEpoch, sealKey: issuer.storeSealKey },
-    deps,
-  );
+  return openConsulStore({ ...consul, stateDir, epoch, replaceEpoch, sealKey: keys.store }, deps);
 }
 
 /** Stores each host's address as seen from its session. */

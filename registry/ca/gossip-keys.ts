@@ -1,5 +1,5 @@
-// Derives the gossip keyring from the CA's secret, one key per day. All servers compute the same
-// keys without coordination, and no further secret needs storage or backup.
+// Derives the gossip keyring from the mesh secret, one key per day. All servers compute the same
+// keys without coordination.
 import { createHmac } from "node:crypto";
 
 /**
@@ -11,7 +11,7 @@ export const KEY_LIFETIME_MS = 86_400_000;
 /**
  * The keys in base64, as sent to agents: today's (encrypts), then tomorrow's and yesterday's
  * (decrypt only). This tolerates a member that rotates slightly early or late. `secret` is
- * Issuer.gossipSecret.
+ * MeshKeys.gossip.
  */
 export function gossipKeys(secret: Uint8Array, wallMs: number): readonly string[] {
   const day = Math.floor(wallMs / KEY_LIFETIME_MS);

@@ -3,7 +3,7 @@
 // directory. A host gets only its own identity and those in its grant. The root is valid far into
 // the past and can always sign a new intermediate, so a corrected clock heals the CA (ADR 96).
 
-import { createHmac, X509Certificate } from "node:crypto";
+import { X509Certificate } from "node:crypto";
 import { hostIdentity, parseSpiffeId, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { METRICS_SERVER_NAME } from "../../agent/api/session/session.ts";
 import { BACKDATE_MS } from "../../agent/base/clock.ts";
@@ -147,26 +147,6 @@ export class Issuer {
   /** Hex SHA-256 of the root certificate. Join tokens and `meshctl login` pin it. */
   get caSha256(): string {
     return sha256OfCertificate(this.#root.certificatePem) ?? "";
-  }
-
-  /**
-   * Key that seals the servers' state in a store that others can write to. Derived from the root
-   * key.
-   */
-  get storeSealKey(): Uint8Array {
-    return createHmac("sha256", this.#root.keyPem)
-      .update("ironmesh store seal, version 1")
-      .digest();
-  }
-
-  /** Key that encrypts stored secrets (vault.ts). */
-  get vaultKey(): Uint8Array {
-    return createHmac("sha256", this.#root.keyPem).update("ironmesh vault, version 1").digest();
-  }
-
-  /** Secret from which the gossip keys are derived. */
-  get gossipSecret(): Uint8Array {
-    return createHmac("sha256", this.#root.keyPem).update("ironmesh gossip, version 1").digest();
   }
 
   /** PEM of the current signing intermediate. */

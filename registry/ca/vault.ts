@@ -1,6 +1,5 @@
-// Encrypts stored secrets with AES-256-GCM under a key derived from the CA's. A reader of the
-// store, a backup or Consul learns nothing. The name is authenticated too, so secrets cannot be
-// swapped.
+// Encrypts stored secrets with AES-256-GCM under a key derived from the mesh secret. A reader of the
+// store or of Consul learns nothing. The name is authenticated too, so secrets cannot be swapped.
 import { createCipheriv, createDecipheriv, randomBytes } from "node:crypto";
 
 const CIPHER = "aes-256-gcm";

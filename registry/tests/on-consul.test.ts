@@ -135,6 +135,11 @@ async function connected(server: Registry, host: string, as: Credentials): Promi
   return agent;
 }
 
+test("a server with the mesh secret but another root does not start", async () => {
+  cpSync(join(root, "one/ca/mesh-secret"), join(root, "other-root/ca/mesh-secret"));
+  await expect(start(join(root, "other-root"))).rejects.toThrow(`Consul uses ${first.caSha256}`);
+});
+
 test("a host joins at one server with the other's token, and both servers push the same version", async () => {
   const credentials = await joined(first, second, "vm-1");
   const other = await joined(second, first, "vm-2");

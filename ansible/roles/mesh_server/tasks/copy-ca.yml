@@ -14,7 +14,8 @@
   loop: >-
     {{
       ([mesh_server_record] if mesh_server_source_record.stat.exists else [])
-      + ['trust-domain', 'intermediate.pem', 'root.pem'] | map('regex_replace', '^', mesh_server_state ~ '/ca/') | list
+      + ['trust-domain', 'mesh-secret', 'intermediate.pem', 'root.pem']
+      | map('regex_replace', '^', mesh_server_state ~ '/ca/') | list
     }}
   register: mesh_server_shared
   no_log: true
