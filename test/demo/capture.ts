@@ -141,26 +141,33 @@ function segmentOf(packet: Buffer, linkType: number): Segment | undefined {
 const HANDSHAKE = 22;
 const SERVER_HELLO = 2;
 const SUPPORTED_VERSIONS = 43;
+const KEY_SHARE = 51;
 
 /**
  * The version chosen by a ServerHello at the start of the payload (0x0304 is TLS 1.3). Undefined if
  * there is none.
  */
 export function tlsVersionChosen(payload: Buffer): number | undefined {
-  if (
-    payload.length < 49 ||
-    payload.readUInt8(0) !== HANDSHAKE ||
-    payload.readUInt8(5) !== SERVER_HELLO
-  )
-    return undefined;
-  const legacyVersion = payload.readUInt16BE(9);
+  if (!isServerHello(payload)) return undefined;
+  return extensionValue(payload, SUPPORTED_VERSIONS) ?? payload.readUInt16BE(9);
+}
+
+/** The group of that ServerHello's key share (RFC 8446 4.2.8). Undefined if there is none. */
+export const tlsGroupChosen = (payload: Buffer): number | undefined =>
+  isServerHello(payload) ? extensionValue(payload, KEY_SHARE) : undefined;
+
+const isServerHello = (payload: Buffer): boolean =>
+  payload.length >= 49 && payload[0] === HANDSHAKE && payload[5] === SERVER_HELLO;
+
+/** The first 16 bits of a ServerHello's extension. */
+function extensionValue(payload: Buffer, type: number): number | undefined {
   const sessionIdLength = payload.readUInt8(43);
   let at = 44 + sessionIdLength + 3; // cipher suite, compression
   const end = Math.min(payload.length, at + 2 + payload.readUInt16BE(at));
   for (at += 2; at + 4 <= end; at += 4 + payload.readUInt16BE(at + 2)) {
-    if (payload.readUInt16BE(at) === SUPPORTED_VERSIONS) return payload.readUInt16BE(at + 4);
+    if (payload.readUInt16BE(at) === type) return payload.readUInt16BE(at + 4);
   }
-  return legacyVersion;
+  return undefined;
 }
 
 /**

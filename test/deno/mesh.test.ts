@@ -32,6 +32,7 @@ function underDeno(runtime: string): void {
         IRONMESH_TIER: "full",
         IRONMESH_EXECUTABLE: launcher.path,
         IRONMESH_PATIENCE: "6",
+        IRONMESH_TEST_RUNTIME: "deno",
       },
     });
     const output = stdout + stderr;
@@ -41,6 +42,10 @@ function underDeno(runtime: string): void {
 
   test("requests of every shape pass between two hosts, by redirect, name and mTLS", () => {
     expect(suite("traffic/http", "^(requests|bodies|ends)")).toBeGreaterThanOrEqual(8);
+  });
+
+  test("agents and the config server agree on X25519, which is not post-quantum", () => {
+    expect(suite("security/key-exchange")).toBe(2);
   });
 
   test("agents and servers send audit records to real collectors", () => {

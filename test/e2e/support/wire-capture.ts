@@ -1,4 +1,4 @@
-// Captures every packet between the hosts a and b as it crosses host c.
+// Captures packets of host a as they reach or leave host c: by default, all between a and b.
 import type { ChildProcess } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, eventually, type Hosts } from "../../support/hosts/hosts.ts";
@@ -9,15 +9,15 @@ export class WireCapture {
   readonly #child: ChildProcess;
   readonly #file: string;
 
-  private constructor(hosts: Hosts) {
+  private constructor(hosts: Hosts, args: readonly string[]) {
     this.#file = `${hosts.directory}/wire`;
     const command = `tcpdump -i to-a -B 65536 -p -n -s 0 -Z root -w ${this.#file}.pcap`.split(" ");
-    this.#child = hosts.spawn("c", [...command, FILTER], { uid: 0, log: "wire" });
+    this.#child = hosts.spawn("c", [...command, ...args], { uid: 0, log: "wire" });
   }
 
-  /** Resolves once the capture runs. */
-  static async start(hosts: Hosts): Promise<WireCapture> {
-    const capture = new WireCapture(hosts);
+  /** Resolves once the capture runs. `args` are further options of tcpdump, and its filter. */
+  static async start(hosts: Hosts, args: readonly string[] = [FILTER]): Promise<WireCapture> {
+    const capture = new WireCapture(hosts, args);
     await eventually("tcpdump starts", () => capture.#log.includes("listening on"));
     return capture;
   }
