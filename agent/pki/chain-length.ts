@@ -1,7 +1,7 @@
 // The limit on the length of a certificate chain.
 
 /**
- * Maximum certificates in a chain: leaf, intermediates and optionally a root. It has its own file
- * so that code that only counts loads no ASN.1 library.
+ * Maximum certificates in a chain: the leaf, six intermediates (the limit of Deno) and the root.
+ * It has its own file so that code that only counts loads no ASN.1 library.
  */
-export const CHAIN_LENGTH_MAX = 5;
+export const CHAIN_LENGTH_MAX = 8;

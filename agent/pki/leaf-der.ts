@@ -15,6 +15,13 @@ function element(tag: number, ...parts: readonly Uint8Array[]): Buffer {
 const sequence = (...parts: readonly Uint8Array[]): Buffer => element(0x30, ...parts);
 
 const ECDSA_WITH_SHA256 = "300a06082a8648ce3d040302";
+/** `identifier` is the DER of the AlgorithmIdentifier (RFC 5758 3.2, RFC 4055 5). */
+const SIGNATURE_ALGORITHMS = {
+  "P-256": { hash: "sha256", identifier: ECDSA_WITH_SHA256 },
+  "P-384": { hash: "sha384", identifier: "300a06082a8648ce3d040303" },
+  RSA: { hash: "sha256", identifier: "300d06092a864886f70d01010b0500" },
+} as const;
+export type CaKeyType = keyof typeof SIGNATURE_ALGORITHMS;
 /** O=Ironmesh */
 const SUBJECT = "30133111300f060355040a130849726f6e6d657368";
 /** A SubjectPublicKeyInfo of P-256, up to its uncompressed point. */
@@ -32,14 +39,16 @@ const extension = (oid: string, value: Uint8Array): Buffer =>
 export const uriExtension = (uri: string): Buffer =>
   extension(SUBJECT_ALT_NAME, sequence(element(0x86, Buffer.from(uri, "latin1"))));
 
-const signed = (body: Uint8Array, signature: Uint8Array): Buffer =>
-  sequence(body, hex(ECDSA_WITH_SHA256), element(0x03, hex("00"), signature));
+const signed = (body: Uint8Array, signature: Uint8Array, algorithm = ECDSA_WITH_SHA256): Buffer =>
+  sequence(body, hex(algorithm), element(0x03, hex("00"), signature));
 
 export interface LeafParts {
   /** Hex of a positive number. */
   readonly serial: string;
   /** DER of the issuer's name. */
   readonly issuer: Uint8Array;
+  /** DER of the leaf's name. */
+  readonly subject: Uint8Array;
   readonly notBefore: Date;
   readonly notAfter: Date;
   /** SubjectPublicKeyInfo of a P-256 key, DER. */
@@ -52,8 +61,9 @@ export interface LeafParts {
   readonly authorityKeyIdentifier: Uint8Array;
 }
 
-/** Returns the certificate, signed with the issuer's P-256 key. */
-export function writeLeaf(parts: LeafParts, issuerKey: KeyObject): Buffer {
+/** Returns the certificate, signed with the issuer's key. */
+export function writeLeaf(parts: LeafParts, issuerKey: KeyObject, keyType: CaKeyType): Buffer {
+  const { hash, identifier } = SIGNATURE_ALGORITHMS[keyType];
   const keyId = createHash("sha1").update(parts.publicKey.subarray(-POINT_BYTES)).digest();
   const extensions = sequence(
     ...parts.extensions,
@@ -63,14 +73,14 @@ export function writeLeaf(parts: LeafParts, issuerKey: KeyObject): Buffer {
   const body = sequence(
     hex("a003020102"), // version 3
     integer(parts.serial),
-    hex(ECDSA_WITH_SHA256),
+    hex(identifier),
     parts.issuer,
     sequence(time(parts.notBefore), time(parts.notAfter)),
-    hex(SUBJECT),
+    parts.subject,
     parts.publicKey,
     element(0xa3, extensions),
   );
-  return signed(body, sign("sha256", body, issuerKey));
+  return signed(body, sign(hash, body, issuerKey), identifier);
 }
 
 /**

@@ -220,7 +220,7 @@ test("an empty, malformed or overlong chain is rejected with its reason", async 
   expect(await verifyChain(["rubbish"], trust, NOW)).toEqual({ ok: false, error: "malformed" });
   const rubbish = writePem(new Uint8Array(200).fill(0x30), "CERTIFICATE");
   expect(await verifyChain([rubbish], trust, NOW)).toEqual({ ok: false, error: "malformed" });
-  const many = Array.from({ length: 6 }, () => intermediate.certificatePem);
+  const many = Array.from({ length: 9 }, () => intermediate.certificatePem);
   expect(await verifyChain(many, trust, NOW)).toEqual({ ok: false, error: "chain_too_long" });
 });
 

@@ -5,28 +5,14 @@
 import type * as X509 from "@peculiar/x509";
 import { parseSpiffeId } from "../api/schema/spiffe.ts";
 import { err, ok, type Result } from "../base/result.ts";
+import { findPath, type Path, type PathRefusal } from "./certification-path.ts";
 import { CHAIN_LENGTH_MAX } from "./chain-length.ts";
 import { readPem } from "./pem.ts";
 import type { TrustRoots } from "./trust-bundle.ts";
 import { onlySpiffeId, SAN_OID } from "./x509.ts";
 import { x509 } from "./x509-package.ts";
 
-export type ChainRefusal =
-  | "no_certificate"
-  | "malformed"
-  | "chain_too_long"
-  | "untrusted_issuer"
-  | "bad_signature"
-  | "expired"
-  | "not_yet_valid"
-  | "not_spiffe"
-  | "wrong_trust_domain"
-  | "leaf_is_ca"
-  | "issuer_is_no_ca"
-  | "wrong_key_usage"
-  | "path_too_long"
-  | "unknown_critical_extension"
-  | "weak_algorithm";
+export type ChainRefusal = PathRefusal | "no_certificate" | "not_spiffe" | "leaf_is_ca";
 
 export type LeafUse = "server" | "client" | "any";
 
@@ -70,16 +56,15 @@ export async function verifyChain(
   const chain = readCertificates(chainPem);
   const roots = readCertificates(trust.roots);
   if (chain === undefined || roots === undefined) return err("malformed");
-  const [leaf] = chain;
+  const [leaf, ...intermediates] = chain;
   if (leaf === undefined) return err("no_certificate");
   try {
-    const path = await anchor(chain, roots);
+    const { trustDomain } = trust;
+    const purposes = purposesOf(leaf, use);
+    const path = await findPath(leaf, { intermediates, roots, trustDomain, purposes, nowMs });
     if (!path.ok) return path;
-    const identity = checkLeaf(leaf, trust.trustDomain, use);
+    const identity = checkLeaf(leaf, trustDomain, purposes);
     if (!identity.ok) return identity;
-    const refusal =
-      (await checkPath(path.value, trust.trustDomain)) ?? checkTimes(path.value, nowMs);
-    if (refusal !== undefined) return err(refusal);
     remember(cacheKey, { identity: identity.value, ...validity(path.value) });
     return identity;
   } catch {
@@ -121,33 +106,19 @@ function readCertificates(pems: readonly string[]): X509.X509Certificate[] | und
   return certificates;
 }
 
-/**
- * Returns the path from the leaf to the bundle's root that signed the last certificate. A root that
- * only the chain contains is not trusted.
- */
-async function anchor(
-  chain: readonly X509.X509Certificate[],
-  roots: readonly X509.X509Certificate[],
-): Promise<Result<readonly X509.X509Certificate[], ChainRefusal>> {
-  const last = chain.at(-1) as X509.X509Certificate;
-  if (chain.length > 1 && roots.some((root) => root.equal(last))) return ok(chain);
-  const named = roots.filter((root) => root.subject === last.issuer);
-  if (named.length === 0) return err("untrusted_issuer");
-  for (const root of named) {
-    if (await isSigned(last, root)) return ok([...chain, root]);
-  }
-  return err("bad_signature");
+/** For "any", the CAs must allow each TLS purpose that the leaf has. */
+function purposesOf(leaf: X509.X509Certificate, use: LeafUse): readonly string[] {
+  const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;
+  if (use !== "any") return [use === "server" ? serverAuth : clientAuth];
+  const listed = leaf.getExtension(x509.ExtendedKeyUsageExtension)?.usages;
+  const own = [serverAuth, clientAuth].filter((purpose) => listed?.includes(purpose));
+  return own.length > 0 ? own : [serverAuth, clientAuth];
 }
-
-const isSigned = (
-  certificate: X509.X509Certificate,
-  issuer: X509.X509Certificate,
-): Promise<boolean> => certificate.verify({ publicKey: issuer.publicKey, signatureOnly: true });
 
 function checkLeaf(
   leaf: X509.X509Certificate,
   trustDomain: string,
-  use: LeafUse,
+  purposes: readonly string[],
 ): Result<string, ChainRefusal> {
   if (leaf.getExtension(x509.BasicConstraintsExtension)?.ca === true) return err("leaf_is_ca");
   const identity = onlySpiffeId(leaf.getExtensions(SAN_OID));
@@ -162,90 +133,14 @@ function checkLeaf(
     usages & signing
   )
     return err("wrong_key_usage");
-  const purposes = leaf.getExtension(x509.ExtendedKeyUsageExtension)?.usages;
-  if (use !== "any" && purposes !== undefined) {
-    const wanted =
-      use === "server" ? x509.ExtendedKeyUsage.serverAuth : x509.ExtendedKeyUsage.clientAuth;
-    if (!purposes.includes(wanted)) return err("wrong_key_usage");
-  }
+  const listed = leaf.getExtension(x509.ExtendedKeyUsageExtension)?.usages;
+  if (listed !== undefined && !purposes.every((purpose) => listed.includes(purpose)))
+    return err("wrong_key_usage");
   return ok(identity);
 }
 
-async function checkPath(
-  path: readonly X509.X509Certificate[],
-  trustDomain: string,
-): Promise<ChainRefusal | undefined> {
-  for (const [at, certificate] of path.entries()) {
-    const refusal = checkForm(certificate);
-    if (refusal !== undefined) return refusal;
-    const issuer = path[at + 1];
-    if (issuer === undefined) continue; // The root is trusted because it is in the bundle.
-    const issuerRefusal = checkIssuer(issuer, at, trustDomain);
-    if (issuerRefusal !== undefined) return issuerRefusal;
-    if (certificate.issuer !== issuer.subject) return "untrusted_issuer";
-    if (!(await isSigned(certificate, issuer))) return "bad_signature";
-  }
-  return undefined;
-}
-
-const KNOWN_CRITICAL: ReadonlySet<string> = new Set([
-  SAN_OID,
-  "2.5.29.15",
-  "2.5.29.19",
-  "2.5.29.37",
-]);
-const STRONG_HASHES: ReadonlySet<string> = new Set(["SHA-256", "SHA-384", "SHA-512"]);
-
-function checkForm(certificate: X509.X509Certificate): ChainRefusal | undefined {
-  const seen = new Set<string>();
-  for (const extension of certificate.extensions) {
-    if (seen.has(extension.type)) return "malformed"; // RFC 5280 4.2: no extension twice.
-    seen.add(extension.type);
-    if (extension.critical && !KNOWN_CRITICAL.has(extension.type))
-      return "unknown_critical_extension";
-  }
-  const hash = certificate.signatureAlgorithm.hash;
-  if (hash !== undefined && !STRONG_HASHES.has(hash.name)) return "weak_algorithm";
-  return undefined;
-}
-
-/** `below` is the number of intermediates between this issuer and the leaf. */
-function checkIssuer(
-  issuer: X509.X509Certificate,
-  below: number,
-  trustDomain: string,
-): ChainRefusal | undefined {
-  const constraints = issuer.getExtension(x509.BasicConstraintsExtension);
-  if (constraints?.ca !== true) return "issuer_is_no_ca";
-  if (constraints.pathLength !== undefined && below > constraints.pathLength)
-    return "path_too_long";
-  const usages = issuer.getExtension(x509.KeyUsagesExtension)?.usages;
-  if (usages === undefined || (usages & x509.KeyUsageFlags.keyCertSign) === 0)
-    return "wrong_key_usage";
-  // X509-SVID 3.1: if a signing certificate has a SPIFFE ID, it is that of its trust domain, and it
-  // signs only for that domain.
-  for (const san of issuer.getExtensions(x509.SubjectAlternativeNameExtension)) {
-    const uris = san.names.items.filter(
-      (name) => name.type === "url" && name.value.startsWith("spiffe://"),
-    );
-    if (uris.some((uri) => uri.value !== `spiffe://${trustDomain}`)) return "wrong_trust_domain";
-  }
-  return undefined;
-}
-
 /** The period in which every certificate of the path is valid. */
-const validity = (path: readonly X509.X509Certificate[]): { fromMs: number; untilMs: number } => ({
+const validity = (path: Path): { fromMs: number; untilMs: number } => ({
   fromMs: Math.max(...path.map((certificate) => certificate.notBefore.getTime())),
   untilMs: Math.min(...path.map((certificate) => certificate.notAfter.getTime())),
 });
-
-function checkTimes(
-  path: readonly X509.X509Certificate[],
-  nowMs: number,
-): ChainRefusal | undefined {
-  for (const certificate of path) {
-    if (nowMs < certificate.notBefore.getTime()) return "not_yet_valid";
-    if (nowMs > certificate.notAfter.getTime()) return "expired";
-  }
-  return undefined;
-}

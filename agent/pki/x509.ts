@@ -1,17 +1,24 @@
 // Creates the mesh's certificates: root, intermediate, and X.509-SVIDs (SPIFFE X509-SVID.md) from
-// CSRs whose keys never leave their host. Everything uses ECDSA P-256, and the time is an argument.
-// Verification is in verify-chain.ts.
+// CSRs whose keys never leave their host. New keys are ECDSA P-256, and the time is an argument.
+// An operator's CA may also have a P-384 or RSA key. Verification is in verify-chain.ts.
 
 import { createPrivateKey, type KeyObject, randomBytes } from "node:crypto";
+import { AsnConvert } from "@peculiar/asn1-schema";
+import { Name } from "@peculiar/asn1-x509";
 import type * as X509 from "@peculiar/x509";
 import { parseSpiffeId } from "../api/schema/spiffe.ts";
 import { BACKDATE_MS } from "../base/clock.ts";
 import { err, ok, type Result } from "../base/result.ts";
-import { readOwnCsr, uriExtension, writeLeaf } from "./leaf-der.ts";
+import { type CaKeyType, readOwnCsr, uriExtension, writeLeaf } from "./leaf-der.ts";
 import { readPem, writePem } from "./pem.ts";
 import { x509 } from "./x509-package.ts";
 
 const P256 = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
+const SIGNING_ALGORITHMS = {
+  "P-256": P256,
+  "P-384": { name: "ECDSA", namedCurve: "P-384", hash: "SHA-384" },
+  RSA: { name: "RSASSA-PKCS1-v1_5", hash: "SHA-256" },
+} as const;
 
 export const CSR_BYTES_MAX = 8_192;
 
@@ -58,11 +65,11 @@ export async function createIntermediate(root: CaKeyPair, request: CaRequest): P
   const certificate = await x509.X509CertificateGenerator.create({
     serialNumber: makeSerial(),
     subject: caName("intermediate", request.trustDomain),
-    issuer: issuer.certificate.subjectName.toJSON(),
+    issuer: issuer.certificate.subjectName,
     ...validity(request.nowMs, request.lifetimeMs, issuer.certificate.notAfter.getTime()),
     publicKey: keys.publicKey,
     signingKey: issuer.key,
-    signingAlgorithm: P256,
+    signingAlgorithm: SIGNING_ALGORITHMS[issuer.keyType],
     extensions: [
       ...caExtensions(request.trustDomain, 0),
       await x509.SubjectKeyIdentifierExtension.create(keys.publicKey),
@@ -97,7 +104,7 @@ export interface LeafRequest {
 
 /**
  * Returns the PEM of the leaf alone; peers are presented [leaf, intermediate]. It expires no later
- * than its issuer.
+ * than its issuer. Throws unless the CA's key is RSA, P-256 or P-384.
  */
 export async function issueCertificate(ca: CaKeyPair, request: LeafRequest): Promise<string> {
   const issuer = await parseCa(ca);
@@ -116,12 +123,13 @@ export async function issueCertificate(ca: CaKeyPair, request: LeafRequest): Pro
   const parts = {
     serial: request.serial ?? makeSerial(),
     issuer: issuer.name,
+    subject: issuer.leafName,
     ...validity(request.nowMs, request.lifetimeMs, endMs, request.backdateMs),
     publicKey: request.publicKey,
     extensions: [...leafExtensions(isServer, isClient), names],
     authorityKeyIdentifier: derOf(issuer.keyIdentifier),
   };
-  return writePem(writeLeaf(parts, issuer.leafKey), "CERTIFICATE");
+  return writePem(writeLeaf(parts, issuer.leafKey, issuer.keyType), "CERTIFICATE");
 }
 
 const derOf = ({ rawData }: X509.Extension): Uint8Array => new Uint8Array(rawData);
@@ -214,6 +222,9 @@ interface ParsedCa {
   readonly key: CryptoKey;
   /** The same key, for writeLeaf(). */
   readonly leafKey: KeyObject;
+  readonly keyType: CaKeyType;
+  /** DER of its leaves' subject. */
+  readonly leafName: Uint8Array;
   /** DER of its subject. */
   readonly name: Uint8Array;
   readonly keyIdentifier: X509.Extension;
@@ -228,15 +239,43 @@ async function parseCa(ca: CaKeyPair): Promise<ParsedCa> {
   const der = readPem(ca.keyPem, "PRIVATE KEY");
   if (der === undefined) throw new Error("the CA's key is not PKCS#8 PEM");
   const certificate = new x509.X509Certificate(ca.certificatePem);
+  const keyType = keyTypeOf(certificate);
+  // CAs derive this identifier in different ways, and TLS libraries compare it.
+  const keyId = certificate.getExtension(x509.SubjectKeyIdentifierExtension)?.keyId;
   const open = {
+    keyType,
+    leafName: leafNameUnder(certificate.subjectName),
     certificate,
-    key: await crypto.subtle.importKey("pkcs8", der, P256, false, ["sign"]),
+    key: await crypto.subtle.importKey("pkcs8", der, SIGNING_ALGORITHMS[keyType], false, ["sign"]),
     leafKey: createPrivateKey(ca.keyPem),
     name: new Uint8Array(certificate.subjectName.toArrayBuffer()),
-    keyIdentifier: await x509.AuthorityKeyIdentifierExtension.create(certificate.publicKey),
+    keyIdentifier:
+      keyId === undefined
+        ? await x509.AuthorityKeyIdentifierExtension.create(certificate.publicKey)
+        : new x509.AuthorityKeyIdentifierExtension(keyId),
   };
   opened.set(ca, open);
   return open;
+}
+
+function keyTypeOf({ publicKey }: X509.X509Certificate): CaKeyType {
+  const { name, namedCurve } = publicKey.algorithm as { name: string; namedCurve?: string };
+  if (name === SIGNING_ALGORITHMS.RSA.name) return "RSA";
+  if (namedCurve === "P-256" || namedCurve === "P-384") return namedCurve;
+  throw new Error(`the CA's key is ${namedCurve ?? name}: use an RSA, P-256 or P-384 key`);
+}
+
+/**
+ * The issuer's name up to its common name, followed by O=Ironmesh. Leaves thereby stay inside the
+ * directory subtree to which a company's name constraints confine the issuer.
+ */
+function leafNameUnder(issuer: X509.Name): Uint8Array {
+  const rdnsOf = (name: X509.Name) => [...AsnConvert.parse(name.toArrayBuffer(), Name)];
+  const fields = issuer.toJSON();
+  const end = fields.findIndex((rdn) => "CN" in rdn);
+  const inherited = rdnsOf(issuer).slice(0, end < 0 ? undefined : end);
+  const own = fields[end - 1]?.["O"]?.[0] === "Ironmesh" ? [] : rdnsOf(new x509.Name("O=Ironmesh"));
+  return new Uint8Array(AsnConvert.serialize(new Name([...inherited, ...own])));
 }
 
 const makeKeys = (): Promise<CryptoKeyPair> =>

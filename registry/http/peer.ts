@@ -1,8 +1,9 @@
 // The peer identity of a TLS connection, which the listener passes to the routes.
 import type { X509Certificate } from "node:crypto";
-import type { TLSSocket } from "node:tls";
+import type { DetailedPeerCertificate, TLSSocket } from "node:tls";
 import { parseSpiffeId } from "../../agent/api/schema/spiffe.ts";
 import { CHAIN_LENGTH_MAX } from "../../agent/pki/chain-length.ts";
+import { writePem } from "../../agent/pki/pem.ts";
 import { type CertificateFacts, readCertificate } from "../../agent/pki/verify-chain.ts";
 
 export type Peer =
@@ -40,13 +41,13 @@ export function peerOf(socket: TLSSocket): Peer {
   if (!socket.authorized) {
     const reason = String(socket.authorizationError);
     return reason === "CERT_HAS_EXPIRED" || reason === "CERT_NOT_YET_VALID"
-      ? { is: "expired", chain: chainOf(certificate) }
+      ? { is: "expired", chain: chainOf(socket) }
       : { is: "refused", reason };
   }
   const facts = plainFactsOf(certificate) ?? readCertificate(certificate.toString());
   if (facts?.identity === undefined) return { is: "refused", reason: "it names no SPIFFE ID" };
   // The connection may be older than the certificate's end. Our CA ends no leaf after its issuer.
-  if (facts.notAfterMs <= Date.now()) return { is: "expired", chain: chainOf(certificate) };
+  if (facts.notAfterMs <= Date.now()) return { is: "expired", chain: chainOf(socket) };
   return { is: "verified", ...facts, identity: facts.identity };
 }
 
@@ -63,12 +64,13 @@ function plainFactsOf(certificate: X509Certificate): CertificateFacts | undefine
   return { identity, notBeforeMs, notAfterMs, serial: certificate.serialNumber.toLowerCase() };
 }
 
-function chainOf(leaf: X509Certificate): readonly string[] {
+/** Under Deno, getPeerX509Certificate() links only the first issuer. */
+function chainOf(socket: TLSSocket): readonly string[] {
   const chain: string[] = [];
-  let at: X509Certificate | undefined = leaf;
-  while (at !== undefined && chain.length < CHAIN_LENGTH_MAX) {
-    chain.push(at.toString());
-    at = at.issuerCertificate;
+  let at: DetailedPeerCertificate | undefined = socket.getPeerCertificate(true);
+  while (at?.raw !== undefined && chain.length < CHAIN_LENGTH_MAX) {
+    chain.push(writePem(at.raw, "CERTIFICATE"));
+    at = at.issuerCertificate === at ? undefined : at.issuerCertificate;
   }
   return chain;
 }

@@ -113,6 +113,10 @@ function underDeno(deno: string): void {
     );
   });
 
+  test("the chains of company CAs get the expected verdicts", () => {
+    suites(["test/differential/certificate-chains.test.ts"]);
+  });
+
   test("gateways terminate client TLS, request client certificates and keep a matching key pair", () => {
     suites([
       "agent/thread/gateway/gateways.test.ts",

@@ -16,6 +16,7 @@ import { SeededRandom } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { removeDurably, writeDurably } from "../../io/atomic-file.ts";
+import { isBun } from "../../os/sys/runtime.ts";
 import { sha256OfCertificate } from "../../pki/pem.ts";
 import { postJson, type RequestFailure } from "../client/server-client.ts";
 import { serverTls, uriIn } from "../client/server-tls.ts";
@@ -32,6 +33,7 @@ export interface JoinRefusal {
     | "wrong_clock"
     | "token_expired"
     | "wrong_ca"
+    | "unsupported_ca"
     | "not_a_config_server"
     | "unreachable"
     | "refused"
@@ -201,7 +203,7 @@ async function joinBy(
   if (!peer.ok) return peer;
   const anchor = findAnchor(peer.value, token, server);
   if (!anchor.ok) return anchor;
-  const wrong = checkClock(peer.value, server, deps.wallMs());
+  const wrong = checkClock(peer.value, server, deps.wallMs()) ?? (await checkRuntime(peer.value));
   if (wrong !== undefined) return err(wrong);
   const { trustDomain, root } = anchor.value;
   const maker = new PkiCertificateMaker({ trustDomain }, deps);
@@ -330,6 +332,15 @@ function findAnchor(
     });
   }
   return ok({ trustDomain: identity.value.trustDomain, root });
+}
+
+/** Names a feature of the CA that Deno rejects, because its TLS error does not. */
+async function checkRuntime({ chain }: PeerChain): Promise<JoinRefusal | undefined> {
+  if (isBun) return undefined;
+  const feature = (await import("../../pki/deno-limits.ts")).unsupportedByDeno(chain);
+  if (feature === undefined) return undefined;
+  const message = `the mesh's CA has ${feature}, which Deno does not support. The token was not used`;
+  return { code: "unsupported_ca", message, hint: "run this agent on Bun" };
 }
 
 /**

@@ -1,7 +1,11 @@
 // Tests verifying a peer certificate independently of the runtime.
 import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import type { TLSSocket } from "node:tls";
+import { createCas } from "../../../test/support/security/company-chains.ts";
 import { testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
 import { chainsToRoot, verdictOf } from "./tls-verdict.ts";
 
@@ -22,6 +26,22 @@ test("a certificate verifies only against its own root, and only until it expire
   ).toEqual([false, false, false, false]);
 });
 
+test("a chain verifies only if its CAs allow clients and have no name constraints", () => {
+  const directory = mkdtempSync(join(tmpdir(), "ironmesh-verdict-"));
+  const verifies = (extensions: Record<string, string>): boolean => {
+    const cas = createCas(directory, [{}, { extensions }, {}]);
+    const [root = "", issuer, leaf] = cas.map((ca) => ca.certificatePem);
+    return chainsToRoot(read(leaf), root, [read(issuer)]);
+  };
+  const verdicts = [
+    verifies({ extendedKeyUsage: "clientAuth" }),
+    verifies({ extendedKeyUsage: "serverAuth" }),
+    verifies({ nameConstraints: "permitted;DNS:corp.test" }),
+  ];
+  rmSync(directory, { recursive: true });
+  expect(verdicts).toEqual([true, false, false]);
+});
+
 test("a resumed client is verified by its certificate, even if the runtime reports it as authorized", async () => {
   const root = await testCa();
   const own = (await testLeaf(root, [A])).certificates[0];
@@ -31,6 +51,7 @@ test("a resumed client is verified by its certificate, even if the runtime repor
       authorized: true,
       isSessionReused: () => true,
       getPeerX509Certificate: () => read(pem),
+      getPeerCertificate: () => read(pem),
     }) as unknown as TLSSocket;
   const codes = [own, forged].map((pem) => verdictOf(resumed(pem), root.pem)?.code);
   expect(codes).toEqual([undefined, "UNABLE_TO_VERIFY_LEAF_SIGNATURE"]);

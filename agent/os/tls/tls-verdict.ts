@@ -2,19 +2,22 @@
 // the chain of a resumed session again, and reports expiry as CERT_HAS_EXPIRED.
 import { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
+import { chainOf } from "./client-certificate.ts";
 import type { PeerCertificate } from "./tls-stream.ts";
 
 export type TlsError = Error & { code?: string };
-const CHAIN_LENGTH_MAX = 4;
+/** The leaf and six intermediates, as in a full handshake. */
+const CHAIN_LENGTH_MAX = 7;
+/** Clients that passed a full handshake on this thread, by their leaf's fingerprint, oldest first. */
+const verified = new Map<string, { readonly roots: string; readonly untilMs: number }>();
+const VERIFIED_MAX = 4_096;
 
 /**
  * Returns undefined if the chain is valid, and never unless node:tls agrees. `roots` are the PEM
  * roots for an accepted connection.
  */
 export function verdictOf(socket: TLSSocket, roots = ""): TlsError | undefined {
-  const presented = socket.isSessionReused() ? socket.getPeerX509Certificate() : undefined;
-  const isUntrusted = presented !== undefined && !chainsToRoot(presented, roots);
-  if (socket.authorized && !isUntrusted) return undefined;
+  if (socket.authorized && confirm(socket, roots)) return undefined;
   const found = socket.authorizationError as unknown as { code?: string } | string | undefined;
   const code =
     (typeof found === "string" ? found : found?.code) ?? "UNABLE_TO_VERIFY_LEAF_SIGNATURE";
@@ -23,6 +26,35 @@ export function verdictOf(socket: TLSSocket, roots = ""): TlsError | undefined {
   const certificate = certificateOf(socket);
   const mayBeExpired = code === "UNABLE_TO_VERIFY_LEAF_SIGNATURE" && certificate !== undefined;
   return error(mayBeExpired && isOutOfValidity(certificate) ? "CERT_HAS_EXPIRED" : code);
+}
+
+/** Records the client of a full handshake, or verifies the client of a resumed one. */
+function confirm(socket: TLSSocket, roots: string): boolean {
+  const isResumed = socket.isSessionReused();
+  const leaf = isResumed || roots !== "" ? socket.getPeerX509Certificate() : undefined;
+  if (leaf === undefined) return true;
+  const known = verified.get(leaf.fingerprint256);
+  if (known?.roots === roots && Date.now() < known.untilMs) return true;
+  // Under Deno, the leaf's X509Certificate links only its first issuer.
+  const issuers = chainOf(socket.getPeerCertificate(true)).slice(1, CHAIN_LENGTH_MAX + 1);
+  if (isResumed) {
+    try {
+      return chainsToRoot(
+        leaf,
+        roots,
+        issuers.map(({ raw }) => new X509Certificate(raw)),
+      );
+    } catch {
+      return false; // Deno throws on a key that it cannot use here, such as P-521.
+    }
+  }
+  const ends = issuers.map((one) => Date.parse(one.valid_to)).filter((end) => end > Date.now());
+  if (verified.size >= VERIFIED_MAX) verified.delete(verified.keys().next().value ?? "");
+  verified.set(leaf.fingerprint256, {
+    roots,
+    untilMs: Math.min(Date.parse(leaf.validTo), ...ends),
+  });
+  return true;
 }
 
 interface Dated extends PeerCertificate {
@@ -38,24 +70,45 @@ const isOutOfValidity = ({ validFrom, validTo }: Dated): boolean =>
  * as "authorized". It does so even for another listener's session, whose certificate was requested
  * but never verified. The client proved possession of the leaf's key in its full handshake.
  */
-export function chainsToRoot(leaf: X509Certificate, roots: string): boolean {
+export function chainsToRoot(
+  leaf: X509Certificate,
+  roots: string,
+  issuers: readonly X509Certificate[] = [],
+): boolean {
   const trusted = (
     roots.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? []
   ).map((pem) => new X509Certificate(pem));
   let at = leaf;
   for (let length = 1; length <= CHAIN_LENGTH_MAX; length++) {
-    if (!isCurrentlyValid(at)) return false;
+    if (!isCurrentlyValid(at) || !allowsClients(at)) return false;
     const signed = at;
     if (trusted.some((root) => isIssuer(root, signed))) return true;
-    const issuer = at.issuerCertificate;
+    const issuer = issuers.find((one) => one !== signed && signed.checkIssued(one));
     if (issuer === undefined || !isIssuer(issuer, at)) return false;
     at = issuer;
   }
   return false;
 }
 
+// DER of OIDs. Deno's X509Certificate exposes neither extension. A match in another field can only
+// cause a rejection.
+const NAME_CONSTRAINTS = Buffer.from("0603551d1e", "hex");
+const EXTENDED_KEY_USAGE = Buffer.from("0603551d25", "hex");
+const CLIENT_AUTH = Buffer.from("06082b06010505070302", "hex");
+
+function allowsClients({ raw }: X509Certificate): boolean {
+  const at = raw.indexOf(EXTENDED_KEY_USAGE);
+  if (at !== raw.lastIndexOf(EXTENDED_KEY_USAGE)) return false;
+  // The byte before the OID is the low byte of the extension's length.
+  return at < 0 || raw.subarray(at, at + (raw[at - 1] ?? 0)).includes(CLIENT_AUTH);
+}
+
+/** Only a full handshake evaluates name constraints, so a CA with them is rejected here. */
 const isIssuer = (issuer: X509Certificate, of: X509Certificate): boolean =>
-  issuer.ca && of.checkIssued(issuer) && of.verify(issuer.publicKey);
+  issuer.ca &&
+  !issuer.raw.includes(NAME_CONSTRAINTS) &&
+  of.checkIssued(issuer) &&
+  of.verify(issuer.publicKey);
 
 const isCurrentlyValid = ({ validFrom, validTo }: X509Certificate): boolean =>
   Date.parse(validFrom) <= Date.now() && Date.now() < Date.parse(validTo);

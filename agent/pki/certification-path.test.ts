@@ -1,0 +1,60 @@
+// Tests paths under a company's CA. test/differential compares more of them with the TLS libraries.
+import { afterAll, expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import {
+  CHAIN_CASES,
+  type ChainCase,
+  createCas,
+} from "../../test/support/security/company-chains.ts";
+import { verifyChain } from "./verify-chain.ts";
+import { createCsr, createIntermediate, issueCertificate, readCsr } from "./x509.ts";
+
+const trustDomain = "mesh.corp.test";
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-paths-"));
+afterAll(() => rmSync(directory, { recursive: true }));
+
+/** Verifies a leaf of our own intermediate under the last CA. */
+async function refusalOf({ cas, roots = [0], sent }: ChainCase, dns: readonly string[] = []) {
+  const made = createCas(directory, cas);
+  const pemAt = (at: number): string => made[at]?.certificatePem ?? "";
+  const { csrPem } = await createCsr(`spiffe://${trustDomain}/ns/default/sa/a`);
+  const [csr, last] = [await readCsr(csrPem), made.at(-1)];
+  if (!csr.ok || last === undefined) throw new Error("the case has no leaf");
+  const request = { trustDomain, nowMs: Date.now(), lifetimeMs: 60_000 };
+  const issuer = await createIntermediate(last, request);
+  const leaf = await issueCertificate(issuer, { ...csr.value, ...request, dns });
+  const chain = [leaf, issuer.certificatePem, ...(sent ?? [...cas.keys()]).map(pemAt)];
+  const verdict = await verifyChain(chain, { trustDomain, roots: roots.map(pemAt) }, request.nowMs);
+  return verdict.ok ? undefined : verdict.error;
+}
+
+test.each([
+  "RSA keys",
+  "P-384 keys",
+  "an RSA root of 1024 bits",
+  "an arbitrary key identifier",
+  "a CA for code signing",
+  "a cross-certificate above the trusted root",
+  "an expired root before its renewal",
+  "a permitted URI host",
+  "an excluded URI",
+  "another directory name permitted",
+])("a path with %s gets its verdict", async (name) => {
+  const chainCase = CHAIN_CASES[name] ?? { cas: [] };
+  expect(await refusalOf(chainCase)).toBe(chainCase.refusal);
+});
+
+test("a CA for servers only cannot issue a workload's certificate", async () => {
+  const cas = [{}, { extensions: { extendedKeyUsage: "serverAuth" } }];
+  expect(await refusalOf({ cas })).toBe("wrong_issuer_purpose");
+});
+
+test("the number of comparisons between names and constraints is bounded", async () => {
+  const dns = Array.from({ length: 70 }, (_, at) => `n${at}.test`);
+  const nameConstraints = dns.map((name) => `permitted;DNS:${name}`).join();
+  const cas = [{ extensions: { nameConstraints } }];
+  expect(await refusalOf({ cas }, dns.slice(0, 10))).toBeUndefined();
+  expect(await refusalOf({ cas }, dns)).toBe("unsupported_name_constraint");
+});
