@@ -12,6 +12,7 @@ const PROGRAMS: Programs = {
   server: async (options) => (await import("../registry/main.ts")).runServer(options),
   checkServer: async (options) => (await import("../registry/main.ts")).loadServerConfig(options),
   migrate: async (options) => (await import("../registry/main.ts")).migrateServer(options),
+  ca: async (options) => (await import("../registry/main.ts")).openCa(options),
   join: async (token, stateDir, choice) => {
     const { joinHost } = await import("../agent/control/identity/join.ts");
     return joinHost(token, stateDir, { wallMs: () => Date.now(), log: await stderrLog() }, choice);

@@ -7,6 +7,7 @@ import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
 import type { Terminal } from "./base/terminal.ts";
 import { COMMIT, VERSION } from "./base/version.ts";
 import type { AddCommand, CommandContext } from "./client/command-context.ts";
+import { addCa } from "./commands/admin/ca.ts";
 import { addContext } from "./commands/admin/context.ts";
 import { addGrant } from "./commands/admin/grant.ts";
 import { addHost } from "./commands/admin/host.ts";
@@ -73,7 +74,7 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
   Troubleshoot: [addStatus, addCheck, addExplain, addConfig, addMembers],
   "Manage hosts": [addHost, addGrant, addUpgrade],
   "Run this host": [addAgent, addRedirect, addRenew, addContainers, addLeave],
-  "Manage access": [addContext, addWhoami, addLogout, addOperator, addOidc, addAudit],
+  "Manage access": [addContext, addWhoami, addLogout, addOperator, addOidc, addCa, addAudit],
   Other: [addVersion, addCompletion],
 };
 

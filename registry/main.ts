@@ -2,16 +2,18 @@
 // SIGINT.
 
 import { existsSync } from "node:fs";
+import { resolve } from "node:path";
 import { isTrustDomain } from "../agent/api/schema/spiffe.ts";
 import { SERVER_GOSSIP_PORT } from "../agent/api/session/gossip.ts";
 import { SERVER_PORT } from "../agent/api/session/session.ts";
 import { LineLog, type LogLevel } from "../agent/base/log.ts";
 import { SystemdStatus } from "../agent/control/admin/systemd-status.ts";
+import { hostAddresses } from "../agent/os/host/host-facts.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
 import { openMeshKeys } from "./ca/mesh-secret.ts";
-import { isHost, splitAdvertised } from "./http/server-names.ts";
+import { isHost, ServerNames, splitAdvertised } from "./http/server-names.ts";
 import { type RegistryConfig, startRegistry } from "./registry.ts";
 import type { MigrationSummary } from "./store/migrate.ts";
 
@@ -141,6 +143,19 @@ export async function migrateServer(options: ServerOptions): Promise<MigrationSu
     { ...consulOf(options), stateDir, epoch: 0, sealKey: openMeshKeys(stateDir).store },
     { clock, timers: systemTimers(), log: new LineLog("warn", { write, wallMs: nowMs }) },
   );
+}
+
+/** The commands of `meshctl ca`, for the server that runs with these options. */
+export async function openCa({ stateDir, trustDomain, advertise = [] }: ServerOptions) {
+  const { CaCommands } = await import("./ca/ca-commands.ts");
+  return new CaCommands({
+    stateDir: resolve(stateDir),
+    trustDomain,
+    defaultTrustDomain: TRUST_DOMAIN_DEFAULT,
+    names: new ServerNames(advertise, hostAddresses).certify(),
+    advertised: advertise.map((name) => splitAdvertised(name).host),
+    nowMs: systemClock().wallMs(),
+  });
 }
 
 export const CONSUL_ADDRESS_DEFAULT = "http://127.0.0.1:8500";

@@ -2,7 +2,7 @@
 // CSRs whose keys never leave their host. New keys are ECDSA P-256, and the time is an argument.
 // An operator's CA may also have a P-384 or RSA key. Verification is in verify-chain.ts.
 
-import { createPrivateKey, type KeyObject, randomBytes } from "node:crypto";
+import { createPrivateKey, createPublicKey, type KeyObject, randomBytes } from "node:crypto";
 import { AsnConvert } from "@peculiar/asn1-schema";
 import { Name } from "@peculiar/asn1-x509";
 import type * as X509 from "@peculiar/x509";
@@ -165,6 +165,23 @@ export async function createCsr(identity: string): Promise<CreatedCsr> {
     extensions: [new x509.SubjectAlternativeNameExtension([{ type: "url", value: identity }])],
   });
   return { csrPem: writePem(csr.rawData, "CERTIFICATE REQUEST"), keyPem: await keyPemOf(keys) };
+}
+
+/** A PKCS#10 request for an intermediate. `keyPem` is an earlier result's key; default: a new one. */
+export async function createCaCsr(trustDomain: string, keyPem?: string): Promise<CreatedCsr> {
+  const pem = keyPem ?? (await keyPemOf(await makeKeys()));
+  const pkcs8 = new Uint8Array(createPrivateKey(pem).export({ type: "pkcs8", format: "der" }));
+  const spki = new Uint8Array(createPublicKey(pem).export({ type: "spki", format: "der" }));
+  const csr = await x509.Pkcs10CertificateRequestGenerator.create({
+    name: caName("intermediate", trustDomain),
+    keys: {
+      privateKey: await crypto.subtle.importKey("pkcs8", pkcs8, P256, false, ["sign"]),
+      publicKey: await crypto.subtle.importKey("spki", spki, P256, true, ["verify"]),
+    },
+    signingAlgorithm: P256,
+    extensions: caExtensions(trustDomain, 0),
+  });
+  return { csrPem: writePem(csr.rawData, "CERTIFICATE REQUEST"), keyPem: pem };
 }
 
 export type CsrRefusal =

@@ -30,6 +30,22 @@ export interface MigrationResult {
   readonly hosts: number;
 }
 
+export interface InstalledIntermediate {
+  readonly isChanged: boolean;
+  readonly subject: string;
+  readonly trustDomain: string;
+  readonly notAfterMs: number;
+  readonly warnings: readonly string[];
+}
+
+/** See registry/ca/ca-commands.ts. */
+interface CaCommands {
+  csr(): Promise<string>;
+  import(directory: string): Promise<InstalledIntermediate>;
+  moveRootKey(file: string): void;
+  renew(rootKeyFile: string): Promise<InstalledIntermediate>;
+}
+
 export type JoinOutcome =
   | { readonly ok: true; readonly value: { readonly host: string; readonly trustDomain: string } }
   | {
@@ -78,6 +94,7 @@ export interface Programs {
   checkServer(options: ServerOptions): Promise<unknown>;
   /** Moves the mesh's state from the embedded store to Consul. */
   migrate(options: ServerOptions): Promise<MigrationResult>;
+  ca(options: ServerOptions): Promise<CaCommands>;
   /** `choice` is for group tokens: see NameChoice in agent/control/identity/join.ts. */
   join(
     token: string,

@@ -197,9 +197,9 @@ tests:
         alertname: IronmeshAuthorityExpiring
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
-            exp_annotations: { summary: "The root or the intermediate certificate of the mesh expires soon. Read the server's log." }
+            exp_annotations: { summary: "A CA certificate expires soon. Run `meshctl status` against this server for the next action." }
           - exp_labels: { severity: warning, instance: c }
-            exp_annotations: { summary: "The root or the intermediate certificate of the mesh expires soon. Read the server's log." }
+            exp_annotations: { summary: "A CA certificate expires soon. Run `meshctl status` against this server for the next action." }
       - eval_time: 2m
         alertname: IronmeshGatewayCertificateExpiring
         exp_alerts:

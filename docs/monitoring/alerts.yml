@@ -121,7 +121,7 @@ groups:
           or citadel_server_cert_chain_expiry_timestamp - time() < 90 * 86400
         labels: { severity: warning }
         annotations:
-          summary: The root or the intermediate certificate of the mesh expires soon. Read the server's log.
+          summary: A CA certificate expires soon. Run `meshctl status` against this server for the next action.
       - alert: IronmeshGatewayCertificateExpiring
         expr: min by (name) (ironmesh_server_gateway_certificate_expiry_timestamp_seconds) - time() < 2 * 86400
         labels: { severity: critical }

@@ -1,65 +1,123 @@
 // Stores the CA's certificates and keys in STATE/ca (mode 0700). Each file has mode 0600 and is
-// written atomically.
+// written atomically. Certificates and their key share one file, so they always match. A read
+// returns undefined if the file does not exist, and throws if it is damaged.
 
-import { existsSync, mkdirSync, readFileSync } from "node:fs";
+import { mkdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
+import { codeOf } from "../../agent/base/errors.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import type { StateFiles } from "../../agent/io/state-files.ts";
-import type { CaKeyPair } from "../../agent/pki/x509.ts";
+import { sha256OfCertificate } from "../../agent/pki/pem.ts";
+import type { Intermediate } from "./ca-chain.ts";
 
-export type CaName = "root" | "intermediate";
+export interface Root {
+  readonly certificatePem: string;
+  /** PKCS#8. Absent: the key is offline, or the root is the operator's. */
+  readonly keyPem?: string | undefined;
+}
+
+const ROOT = "ca/root.pem";
+const INTERMEDIATE = "ca/intermediate.pem";
+const CSR_KEY = "ca/csr-key.pem";
+const TRUST_DOMAIN = "ca/trust-domain";
+const CERTIFICATE = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----\n?/g;
+const KEY = /-----BEGIN PRIVATE KEY-----[^-]+-----END PRIVATE KEY-----\n?/;
 
 export class CaFiles {
-  readonly #directory: string;
+  readonly #stateDir: string;
   readonly #files: StateFiles | undefined;
 
   /** With `files`, a failed write of the intermediate is retried instead of thrown. */
   constructor(stateDir: string, files?: StateFiles) {
+    this.#stateDir = stateDir;
     this.#files = files;
-    this.#directory = join(stateDir, "ca");
-    mkdirSync(this.#directory, { recursive: true, mode: 0o700 });
   }
 
-  /**
-   * Certificate and key share one file, so they always match. Undefined: the file does not exist.
-   * Throws if it is damaged.
-   */
-  read(name: CaName): CaKeyPair | undefined {
-    const path = this.#path(name);
-    if (!existsSync(path)) return undefined;
-    const [, certificatePem, keyPem] =
-      /^(-----BEGIN CERTIFICATE-----.*-----END CERTIFICATE-----\n)(-----BEGIN PRIVATE KEY-----.*)$/s.exec(
-        readFileSync(path, "utf8"),
-      ) ?? [];
-    if (certificatePem === undefined || keyPem === undefined) {
-      throw new Error(`${path} is damaged: restore it from your backup`);
-    }
-    return { certificatePem, keyPem };
+  readRoot(): Root | undefined {
+    return this.#readPem(ROOT);
+  }
+
+  /** A root must be on disk before its first use, because a lost one cannot be replaced. */
+  writeRoot({ certificatePem, keyPem = "" }: Root): void {
+    this.#write(ROOT, certificatePem + keyPem);
   }
 
   /** Whether other files show that the state directory has had a root. */
   get hasHadRoot(): boolean {
-    return [this.#path("intermediate"), join(this.#directory, "..", CA_HASH_FILE)].some(existsSync);
+    return [INTERMEDIATE, CA_HASH_FILE].some((path) => this.#read(path) !== undefined);
   }
 
-  /** A root must be on disk before its first use, because a lost one cannot be replaced. */
-  async write(name: CaName, ca: CaKeyPair): Promise<void> {
-    const text = ca.certificatePem + ca.keyPem;
-    if (name === "root" || this.#files === undefined) writeAtomicSync(this.#path(name), text);
-    else await this.#files.store(`ca/${name}.pem`, text);
+  /** The SHA-256 of the mesh's root, even if the root's file is lost. */
+  readCaSha256(): string | undefined {
+    const root = this.readRoot();
+    return root ? sha256OfCertificate(root.certificatePem) : this.#read(CA_HASH_FILE)?.trim();
   }
 
-  readTrustDomain(): string | undefined {
-    const path = join(this.#directory, "trust-domain");
-    return existsSync(path) ? readFileSync(path, "utf8").trim() : undefined;
+  readIntermediate(): Intermediate | undefined {
+    const found = this.#readPem(INTERMEDIATE);
+    if (found === undefined) return undefined;
+    if (found.keyPem === undefined) throw this.#damaged(INTERMEDIATE);
+    return { ...found, keyPem: found.keyPem };
+  }
+
+  /** Without `files`, the write is synchronous. */
+  async writeIntermediate({ certificatePem, issuers = [], keyPem }: Intermediate): Promise<void> {
+    const text = [certificatePem, ...issuers, keyPem].join("");
+    if (this.#files === undefined) this.#write(INTERMEDIATE, text);
+    else await this.#files.store(INTERMEDIATE, text);
+  }
+
+  /** The key of `meshctl ca csr`, until its certificate is imported. */
+  readCsrKey(): string | undefined {
+    return this.#read(CSR_KEY);
+  }
+
+  writeCsrKey(keyPem: string): void {
+    this.#write(CSR_KEY, keyPem);
+  }
+
+  removeCsrKey(): void {
+    rmSync(join(this.#stateDir, CSR_KEY), { force: true });
+  }
+
+  /** Throws if the stored trust domain differs from `expected`. */
+  readTrustDomain(expected: string | undefined): string | undefined {
+    const known = this.#read(TRUST_DOMAIN)?.trim();
+    if (known === undefined || known === (expected ?? known)) return known;
+    throw new Error(
+      `the state directory belongs to trust domain ${known}, not ${expected}: use --trust-domain ${known}, or another --state-dir`,
+    );
   }
 
   writeTrustDomain(trustDomain: string): void {
-    writeAtomicSync(join(this.#directory, "trust-domain"), `${trustDomain}\n`);
+    this.#write(TRUST_DOMAIN, `${trustDomain}\n`);
   }
 
-  #path(name: CaName): string {
-    return join(this.#directory, `${name}.pem`);
+  #readPem(path: string) {
+    const text = this.#read(path);
+    if (text === undefined) return undefined;
+    const [certificatePem, ...issuers] = text.match(CERTIFICATE) ?? [];
+    const rest = text.replace(CERTIFICATE, "").replace(KEY, "").trim();
+    if (certificatePem === undefined || rest !== "") throw this.#damaged(path);
+    return { certificatePem, issuers, keyPem: KEY.exec(text)?.[0] };
+  }
+
+  #read(path: string): string | undefined {
+    try {
+      return this.#files?.readSync(path) ?? readFileSync(join(this.#stateDir, path), "utf8");
+    } catch (cause) {
+      if (codeOf(cause) === "ENOENT") return undefined;
+      throw cause;
+    }
+  }
+
+  #write(path: string, text: string): void {
+    mkdirSync(join(this.#stateDir, "ca"), { recursive: true, mode: 0o700 });
+    writeAtomicSync(join(this.#stateDir, path), text);
+  }
+
+  #damaged(path: string): Error {
+    return new Error(`${join(this.#stateDir, path)} is damaged: restore it from your backup`);
   }
 }

@@ -23,7 +23,7 @@ const FOR_SERVERS = "1.3.6.1.5.5.7.3.1";
 const FOR_ALL = "2.5.29.37.0";
 const KINDS = "get a certificate with an RSA (2048 bits or more), P-256 or P-384 key";
 
-function isSignedBy(one: X509Certificate, issuer: X509Certificate): boolean {
+export function isSignedBy(one: X509Certificate, issuer: X509Certificate): boolean {
   try {
     return one.verify(issuer.publicKey);
   } catch {
@@ -184,7 +184,7 @@ const CHAIN_MAX = 256;
  * Parses PEM certificates. Ignores text between the blocks, because some tools write a certificate
  * dump there.
  */
-function readChain(pem: string): Result<readonly X509Certificate[], string> {
+export function readChain(pem: string): Result<readonly X509Certificate[], string> {
   const blocks = pem.match(BLOCK) ?? [];
   if (blocks.length === 0)
     return err("it is not PEM, which has a line -----BEGIN CERTIFICATE-----");
@@ -196,7 +196,7 @@ function readChain(pem: string): Result<readonly X509Certificate[], string> {
   }
 }
 
-function readKey(pem: string): Result<KeyObject, string> {
+export function readKey(pem: string): Result<KeyObject, string> {
   const [block] =
     /-----BEGIN ((?:[A-Z]+ )?PRIVATE KEY)-----[\s\S]+?-----END \1-----/.exec(pem) ?? [];
   if (block === undefined)

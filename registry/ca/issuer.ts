@@ -1,6 +1,6 @@
 // The mesh's certificate authority (CA). The root signs intermediates, and the intermediate signs
-// everything else. Both are created at first start and stored with mode 0600 in the state
-// directory. A host gets only its own identity and those in its grant. The root is valid far into
+// everything else. The first start creates both, unless an operator has imported a CA (ADR 123).
+// A host gets only its own identity and those in its grant. The built-in root is valid far into
 // the past and can always sign a new intermediate, so a corrected clock heals the CA (ADR 96).
 
 import { X509Certificate } from "node:crypto";
@@ -9,9 +9,7 @@ import { METRICS_SERVER_NAME } from "../../agent/api/session/session.ts";
 import { BACKDATE_MS } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
-import { readCertificate } from "../../agent/pki/verify-chain.ts";
 import {
-  type CaKeyPair,
   type CsrRefusal,
   createCsr,
   createIntermediate,
@@ -19,7 +17,9 @@ import {
   issueCertificate,
   readCsr,
 } from "../../agent/pki/x509.ts";
-import type { CaFiles } from "./ca-files.ts";
+import { type AltNames, CaChain, type Intermediate } from "./ca-chain.ts";
+import { type CaExpiry, expiriesOf } from "./ca-expiry.ts";
+import type { CaFiles, Root } from "./ca-files.ts";
 import { serialFor } from "./membership-serial.ts";
 
 const DAY_MS = 86_400_000;
@@ -30,6 +30,7 @@ export const INTERMEDIATE_LIFETIME_MS = 365 * DAY_MS;
 export const ROOT_LIFETIME_MS = 10 * INTERMEDIATE_LIFETIME_MS;
 /** A clock that shows an earlier time is certainly wrong, and its root would expire too soon. */
 const ROOT_CREATED_FROM_MS = Date.UTC(2025, 0);
+const REPLACE_HINT = "run `meshctl ca import` or `meshctl ca renew`";
 
 /** The requesting host, and the identities that it may hold. */
 export interface Grant {
@@ -47,7 +48,7 @@ export interface Grant {
 
 export interface Issued {
   readonly identity: string;
-  /** PEM, leaf first, then the intermediate. */
+  /** PEM, leaf first, then the intermediates. */
   readonly certificates: readonly string[];
   /** Signing time. The half-life is counted from here, because notBefore is backdated. */
   readonly issuedAtMs: number;
@@ -75,21 +76,16 @@ export interface IssuerDeps {
 export class Issuer {
   readonly trustDomain: string;
   readonly leafLifetimeMs: number;
-  readonly #root: CaKeyPair;
   readonly #files: CaFiles;
   readonly #nowMs: () => number;
   readonly #onRequest: IssuerDeps["onRequest"];
-  #intermediate: CaKeyPair;
+  #chain: CaChain;
+  #hasRootKey: boolean;
 
-  private constructor(
-    trustDomain: string,
-    root: CaKeyPair,
-    intermediate: CaKeyPair,
-    deps: IssuerDeps,
-  ) {
-    this.trustDomain = trustDomain;
-    this.#root = root;
-    this.#intermediate = intermediate;
+  private constructor(chain: CaChain, hasRootKey: boolean, deps: IssuerDeps) {
+    this.trustDomain = chain.trustDomain;
+    this.#chain = chain;
+    this.#hasRootKey = hasRootKey;
     this.#files = deps.files;
     this.#nowMs = deps.nowMs;
     this.#onRequest = deps.onRequest;
@@ -109,18 +105,16 @@ export class Issuer {
     }
     const { files } = deps;
     const nowMs = deps.nowMs();
-    const known = files.readTrustDomain();
-    if (known !== undefined && known !== trustDomain) {
-      throw new Error(
-        `the state directory belongs to trust domain ${known}, not ${trustDomain}: start with --trust-domain ${known}, or with another --state-dir`,
-      );
-    }
-    if (known === undefined) files.writeTrustDomain(trustDomain);
-    let root = files.read("root");
+    if (files.readTrustDomain(trustDomain) === undefined) files.writeTrustDomain(trustDomain);
+    let root = files.readRoot();
     if (root === undefined) {
       if (files.hasHadRoot)
         throw new Error(
           "ca/root.pem is missing in the state directory, and no host would trust a new root: restore ca/ from your backup. To create a new CA instead, remove ca/ and ca-sha256, and join all hosts again",
+        );
+      if (files.readCsrKey() !== undefined)
+        throw new Error(
+          "the request of `meshctl ca csr` has no certificate yet: run `meshctl ca import DIR`, or remove ca/csr-key.pem to use the built-in CA",
         );
       if (nowMs < ROOT_CREATED_FROM_MS)
         throw new Error(
@@ -128,30 +122,30 @@ export class Issuer {
         );
       const request = { trustDomain, nowMs, lifetimeMs: ROOT_LIFETIME_MS };
       root = await createRoot(request, ROOT_LIFETIME_MS);
-      await files.write("root", root);
+      files.writeRoot(root);
     }
-    let intermediate = files.read("intermediate");
-    if (intermediate === undefined || isDue(intermediate, root, nowMs)) {
-      const lifetimeMs = INTERMEDIATE_LIFETIME_MS;
-      intermediate = await createIntermediate(root, { trustDomain, nowMs, lifetimeMs });
-      await files.write("intermediate", intermediate);
-    }
-    return new Issuer(trustDomain, root, intermediate, deps);
+    const intermediate = await loadIntermediate(files, root, trustDomain, nowMs);
+    const chain = new CaChain(trustDomain, root.certificatePem, intermediate);
+    return new Issuer(chain, root.keyPem !== undefined, deps);
   }
 
   /** PEM roots that agents and operators trust. */
   get trustBundle(): readonly string[] {
-    return [this.#root.certificatePem];
+    return [this.#chain.rootPem];
   }
 
   /** Hex SHA-256 of the root certificate. Join tokens and `meshctl login` pin it. */
   get caSha256(): string {
-    return sha256OfCertificate(this.#root.certificatePem) ?? "";
+    return sha256OfCertificate(this.#chain.rootPem) ?? "";
   }
 
-  /** PEM of the current signing intermediate. */
-  get intermediatePem(): string {
-    return this.#intermediate.certificatePem;
+  /** When the first certificate of the chain expires. No leaf is valid for longer. */
+  get notAfterMs(): number {
+    return this.#chain.notAfterMs;
+  }
+
+  get expiries(): readonly CaExpiry[] {
+    return expiriesOf(this.#chain, this.#hasRootKey);
   }
 
   /**
@@ -188,10 +182,7 @@ export class Issuer {
    * Issues the server's own certificate, which serves HTTPS and signs manifests. The key exists
    * only in memory.
    */
-  async issueServer(names: {
-    readonly dns: readonly string[];
-    readonly ips: readonly string[];
-  }): Promise<ServerCredentials> {
+  async issueServer(names: AltNames): Promise<ServerCredentials> {
     const identity = serverIdentity(this.trustDomain);
     const { csrPem, keyPem } = await createCsr(identity);
     const csr = await readCsr(csrPem);
@@ -199,15 +190,25 @@ export class Issuer {
     return { ...(await this.#sign(identity, csr.value.publicKey, names)), keyPem };
   }
 
-  /** Replaces the intermediate if it is not valid yet, or half its lifetime has passed. */
-  async renew(): Promise<void> {
-    const nowMs = this.#nowMs();
-    if (!isDue(this.#intermediate, this.#root, nowMs)) return;
-    const { trustDomain } = this;
-    const lifetimeMs = INTERMEDIATE_LIFETIME_MS;
-    const intermediate = await createIntermediate(this.#root, { trustDomain, nowMs, lifetimeMs });
-    this.#intermediate = intermediate;
-    await this.#files.write("intermediate", intermediate);
+  /**
+   * Renews the intermediate if it is due, or adopts the one that `meshctl ca` has stored. Resolves
+   * to true if the chain changed. If a file is invalid, it rejects and the current chain stays in use.
+   */
+  async renew(): Promise<boolean> {
+    const [{ trustDomain, rootPem, certificates }, nowMs] = [this.#chain, this.#nowMs()];
+    const root = this.#files.readRoot();
+    if (root?.certificatePem !== rootPem)
+      throw new Error("ca/root.pem is missing or has another root: restore it from your backup");
+    this.#hasRootKey = root.keyPem !== undefined;
+    const stored = await loadIntermediate(this.#files, root, trustDomain, nowMs);
+    if ([stored.certificatePem, ...(stored.issuers ?? [])].join() === certificates.join())
+      return false;
+    const chain = new CaChain(trustDomain, rootPem, stored);
+    const refusal = await chain.refusalAt(nowMs);
+    if (refusal !== undefined)
+      throw new Error(`ca/intermediate.pem is invalid (${refusal}): ${REPLACE_HINT}`);
+    this.#chain = chain;
+    return true;
   }
 
   async #sign(
@@ -226,21 +227,21 @@ export class Issuer {
       readonly ips?: readonly string[];
     },
   ): Promise<Issued> {
-    const ca = this.#intermediate;
+    const chain = this.#chain;
+    const names = await chain.permitted({ dns, ips });
     const issuedAtMs = this.#nowMs();
-    const leaf = await issueCertificate(ca, {
+    const leaf = await issueCertificate(chain.intermediate, {
       publicKey,
       identity,
       serial,
-      dns,
-      ips,
+      dns: names.dns,
+      ips: names.ips,
       nowMs: issuedAtMs,
       backdateMs: Math.min(BACKDATE_MS, issuedAtMs - notBeforeMinMs),
-      lifetimeMs: this.leafLifetimeMs,
+      lifetimeMs: Math.min(this.leafLifetimeMs, chain.notAfterMs - issuedAtMs),
     });
-    // The runtime's parser is many times faster than readCertificate().
-    const notAfterMs = Date.parse(new X509Certificate(leaf).validTo);
-    return { identity, certificates: [leaf, ca.certificatePem], issuedAtMs, notAfterMs };
+    const { notAfterMs } = validityOf(leaf);
+    return { identity, certificates: [leaf, ...chain.certificates], issuedAtMs, notAfterMs };
   }
 }
 
@@ -252,12 +253,34 @@ export function isGranted(identity: string, grant: Grant, trustDomain: string): 
   return grant.serviceAccounts.includes(`${namespace}/${serviceAccount}`);
 }
 
+/** Reads the intermediate. With the root key, it first replaces one that is missing or due. */
+async function loadIntermediate(
+  files: CaFiles,
+  root: Root,
+  trustDomain: string,
+  nowMs: number,
+): Promise<Intermediate> {
+  const [stored, { keyPem }] = [files.readIntermediate(), root];
+  if (stored !== undefined && (keyPem === undefined || !isDue(stored, root, nowMs))) return stored;
+  if (keyPem === undefined) throw new Error(`ca/intermediate.pem is missing: ${REPLACE_HINT}`);
+  const request = { trustDomain, nowMs, lifetimeMs: INTERMEDIATE_LIFETIME_MS };
+  const renewed = await createIntermediate({ ...root, keyPem }, request);
+  await files.writeIntermediate(renewed);
+  return renewed;
+}
+
+/** The runtime's parser is many times faster than readCertificate(). */
+function validityOf(pem: string): { notBeforeMs: number; notAfterMs: number } {
+  const { validFrom, validTo } = new X509Certificate(pem);
+  return { notBeforeMs: Date.parse(validFrom), notAfterMs: Date.parse(validTo) };
+}
+
 /** While the root looks invalid, the clock is wrong or no new intermediate could be valid. */
-function isDue(intermediate: CaKeyPair, root: CaKeyPair, nowMs: number): boolean {
-  const own = readCertificate(intermediate.certificatePem);
-  if (own === undefined) return true;
-  const { notBeforeMs = 0, notAfterMs = Infinity } = readCertificate(root.certificatePem) ?? {};
+function isDue(intermediate: Intermediate, root: Root, nowMs: number): boolean {
+  const own = validityOf(intermediate.certificatePem);
+  const { notBeforeMs, notAfterMs } = validityOf(root.certificatePem);
   if (nowMs < notBeforeMs || nowMs > notAfterMs) return false;
   // Certificates need their whole backdating, or hosts whose clocks are behind would reject them.
-  return nowMs < own.notBeforeMs + BACKDATE_MS || nowMs > (own.notBeforeMs + own.notAfterMs) / 2;
+  if (nowMs < own.notBeforeMs + BACKDATE_MS) return true;
+  return own.notAfterMs < notAfterMs && nowMs > (own.notBeforeMs + own.notAfterMs) / 2;
 }

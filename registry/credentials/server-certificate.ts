@@ -6,7 +6,7 @@ import type { Issuer, ServerCredentials } from "../ca/issuer.ts";
 import type { ManifestSigner } from "../push/batch-signer.ts";
 
 const DAY_MS = 86_400_000;
-/** Interval at which to check the certificate and its names. */
+/** Interval at which to check the CA's files, the certificate and its names. */
 const CHECK_MS = 5_000;
 
 /** The names in the certificate: see registry/http/server-names.ts. */
@@ -59,14 +59,32 @@ export function startCertificateRenewal(
   let current = first;
   let hasFailed = false;
   let isCancelled = false;
+  let caFailure: string | undefined;
   const isDue = (): boolean => {
     const ageMs = clock.wallMs() - current.issuedAtMs;
+    // A certificate that ends with the CA's chain cannot be extended.
+    if (current.notAfterMs >= issuer.notAfterMs) return ageMs < 0;
     return ageMs < 0 || ageMs >= Math.min(DAY_MS, (current.notAfterMs - current.issuedAtMs) / 2);
+  };
+  /** An invalid CA file must not stop the renewal of the server's certificate. */
+  const renewCa = async (): Promise<boolean> => {
+    try {
+      const isChanged = await issuer.renew();
+      if (isChanged)
+        log.info("intermediate CA replaced", { until: new Date(issuer.notAfterMs).toISOString() });
+      caFailure = undefined;
+      return isChanged;
+    } catch (error) {
+      const cause = String(error);
+      if (cause !== caFailure)
+        log.error("failed to reload the CA; using the previous one", { cause });
+      caFailure = cause;
+      return false;
+    }
   };
   const check = async (): Promise<void> => {
     try {
-      if (hasFailed || isDue() || names.haveChanged) {
-        await issuer.renew();
+      if ((await renewCa()) || hasFailed || isDue() || names.haveChanged) {
         current = await issuer.issueServer(names.certify());
         await adopt(current);
         log.info("server certificate renewed", {

@@ -122,8 +122,8 @@ async function expiryFamilies(
     familyOf(
       "citadel_server_cert_chain_expiry_timestamp",
       "gauge",
-      "When the intermediate certificate expires.",
-      expiryOf(issuer.intermediatePem),
+      "When the first certificate of the CA's chain expires.",
+      issuer.notAfterMs / 1_000,
     ),
     familyOf(
       "ironmesh_server_gateway_certificate_expiry_timestamp_seconds",

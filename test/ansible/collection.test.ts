@@ -7,6 +7,7 @@ import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import { runOrThrow } from "../../cli/demo/lab/shell.ts";
 import { eventually } from "../support/hosts/hosts.ts";
+import { opensslCa } from "../support/security/openssl-ca.ts";
 import { ANSIBLE_VERSIONS, Ansible, changesOf } from "./ansible.ts";
 
 setDefaultTimeout(900_000);
@@ -70,6 +71,21 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
     const { code, stdout } = await ansible.tryPlay(example("inventory-consul.yml"), ...args);
     expect(stdout).toContain("Add `registry consul` to mesh_server_options");
     expect(code).toBe(2);
+  });
+
+  test("mesh_server_cacerts is imported once", async () => {
+    const [root, state] = [opensslCa(directory), join(directory, "own-ca")];
+    const role = { name: "ironmesh.mesh.mesh_server", tasks_from: "import-ca.yml" };
+    const play = { hosts: "all", gather_facts: false, tasks: [{ include_role: role }] };
+    const variables = local({
+      mesh_server_cacerts: opensslCa(directory, root),
+      mesh_server_executable: MESHCTL,
+      mesh_server_config: write("server.conf", `state-dir ${state}\n`),
+    });
+    const args = [write("import.yml", JSON.stringify([play])), ...variables];
+    for (const changes of [1, 0])
+      expect(changesOf(await ansible.play("localhost,", ...args))).toEqual([changes]);
+    expect(readFileSync(`${state}/ca/root.pem`)).toEqual(readFileSync(`${root}/ca-cert.pem`));
   });
 
   describe("mesh_server_resources", () => {

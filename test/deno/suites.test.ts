@@ -1,10 +1,12 @@
 // Runs under Deno the suites of runtime-dependent code: libc and the event loop, TLS, threads and
 // the embedded store. Also runs a config server and operator commands under Deno.
+
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { spawn, spawnSync } from "node:child_process";
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { opensslCa } from "../support/security/openssl-ca.ts";
 import { deno, denoEnvironment } from "./deno.ts";
 import { requestAsImpostor } from "./impostor.ts";
 
@@ -174,7 +176,7 @@ function underDeno(deno: string): void {
     suites(["registry/store/sqlite.test.ts"]);
   });
 
-  test("a config server stores applied resources and returns them, also after a restart", async () => {
+  test("a config server with an imported CA stores applied resources and returns them, also after a restart", async () => {
     const state = join(directory, "server");
     const env = { ...denoEnvironment(directory), IRONMESH_CONFIG: join(directory, "contexts") };
     const meshctl = (...args: readonly string[]): string => {
@@ -203,6 +205,14 @@ function underDeno(deno: string): void {
       });
       return { url, stop: () => (server.kill("SIGTERM"), ended) };
     };
+    const root = opensslCa(directory, undefined, { key: "RSA" });
+    const extensions = {
+      nameConstraints: "permitted;DNS:example.com,permitted;IP:10.0.0.0/255.0.0.0",
+    };
+    const issuer = opensslCa(directory, root, { extensions });
+    const csr = meshctl("ca", "csr", "--state-dir", state);
+    for (const options of [{ csr }, { key: "RSA" } as const])
+      meshctl("ca", "import", opensslCa(directory, issuer, options), "--state-dir", state);
     const first = await serve();
     const caSha256 = readFileSync(join(state, "ca-sha256"), "utf8").trim();
     const known = ["--ca-sha256", caSha256, "--token-file", join(state, "operator-token")];

@@ -5,7 +5,7 @@
 import type { Problem } from "../../base/result.ts";
 import type { GatewayApiStatus } from "../gateway-api/status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
-import type { FailClosedResource } from "../session/session.ts";
+import type { CaWarning, FailClosedResource } from "../session/session.ts";
 import type { LoggedRecord } from "./audit.ts";
 import type { Role } from "./roles.ts";
 
@@ -290,6 +290,8 @@ export interface MeshStatus {
    * attention. Absent: none.
    */
   readonly groupWarnings?: readonly string[];
+  /** Absent: none. */
+  readonly caWarnings?: readonly CaWarning[];
   /** Gateway certificates that expire soon or have expired, earliest first. Absent: none. */
   readonly credentialsEnding?: readonly { readonly name: string; readonly notAfterMs: number }[];
   /** Sorted by name; absent: none. */

@@ -361,6 +361,14 @@ export interface SelfResponse {
   readonly serverVersion: string;
   /** The server's wall clock. */
   readonly wallMs: number;
+  /** Absent: none. */
+  readonly caWarnings?: readonly CaWarning[];
+}
+
+/** A CA certificate of the responding server expires soon. `hint` is the next action. */
+export interface CaWarning {
+  readonly message: string;
+  readonly hint: string;
 }
 
 /** GET /v1/membership over the host's own mTLS. An expired certificate is accepted here. */

@@ -74,6 +74,9 @@ function checkOneServer(
         return [
           ok("reach", `${url} knows this host as ${self.host}`),
           ...skew(self.serverVersion, facts),
+          ...(self.caWarnings ?? []).map(({ message, hint }) =>
+            warning("ca", `${url}: ${message}`, hint),
+          ),
         ];
       // Without a certificate, the server cannot identify this host.
       if (filesOf(facts)?.own === undefined || facts.token !== undefined)

@@ -7,7 +7,7 @@ import { agentOf, type Facts } from "../facts.ts";
 const { ok, warning, error, unseen } = findingsFor("trust");
 
 const OTHERS = 0o077;
-const ROOT_WARN_MS = 90 * 86_400_000;
+const ROOT_WARN_MS = 180 * 86_400_000;
 /** Renewal starts at half the lifetime. With less than this share left, renewal is failing. */
 const LATE_SHARE = 0.3;
 const JOIN = "meshctl join - # with a new token: meshctl token create --host HOST";

@@ -61,6 +61,8 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     );
     cli.terminal.err(clean(status.storeFailure.hint));
   }
+  for (const { message, hint } of status.caWarnings ?? [])
+    cli.terminal.err(`warning: ${clean(message)}. ${clean(hint)}`);
   for (const { name, notAfterMs } of status.credentialsEnding ?? []) {
     const until = notAfterMs > nowMs ? `ends in ${shortDuration(notAfterMs - nowMs)}` : "has ended";
     cli.terminal.err(

@@ -1,6 +1,5 @@
 // Lists all certificates known to this server, by expiry. It parses its own and the gateways'
 // certificates. It trusts an agent's report only for the identities in that host's grant.
-import { X509Certificate } from "node:crypto";
 import type {
   CertificateRow,
   CertificatesPage,
@@ -19,8 +18,6 @@ import { meshReports } from "./host-share.ts";
 
 /** Renewal is due after 50 to 60 % of a lifetime. A certificate with less than this share left has missed it. */
 const OVERDUE_SHARE = 0.3;
-/** A new root needs every host to join again, so the warning comes early. */
-const ROOT_SOON_MS = 180 * 86_400_000;
 /** Limit on host and workload certificates in one response. */
 const LEAVES_MAX = 10_000;
 
@@ -108,33 +105,15 @@ export function certificatesOfHost(
 function ownRows(deps: CertificatesDeps): CertificateRow[] {
   const { issuer, clock } = deps;
   const nowMs = clock.wallMs();
-  const read = (pem: string) => {
-    const { subject, validFrom, validTo } = new X509Certificate(pem);
-    const notAfterMs = Date.parse(validTo);
-    return {
-      name: subject.replaceAll("\n", ", "),
-      notAfterMs,
-      lifetimeMs: notAfterMs - Date.parse(validFrom),
-    };
-  };
-  const { name, notAfterMs, lifetimeMs } = read(issuer.intermediatePem);
   const server = deps.serverCertificate();
   const note = "The config server renews it, and logs a failure.";
   return [
-    ...issuer.trustBundle.map(read).map(
-      (root): CertificateRow => ({
-        kind: "root",
-        name: root.name,
-        note: "It is not renewed.",
-        ...expiryOf(root.notAfterMs, nowMs, "soon", ROOT_SOON_MS),
-      }),
-    ),
-    {
-      kind: "intermediate",
+    ...issuer.expiries.map(({ kind, name, action, notAfterMs, soonMs }) => ({
+      kind,
       name,
-      note,
-      ...expiryOf(notAfterMs, nowMs, "overdue", lifetimeMs * OVERDUE_SHARE),
-    },
+      note: action,
+      ...expiryOf(notAfterMs, nowMs, "soon", soonMs),
+    })),
     { kind: "server", name: server.name, note, ...leafExpiry(server.notAfterMs, deps) },
   ];
 }

@@ -25,6 +25,7 @@ import type { Log } from "../../../agent/base/log.ts";
 import { parseListenAddress } from "../../../agent/base/net/listen-address.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 import type { CertificateLog } from "../../audit/certificate-log.ts";
+import { caWarningsOf } from "../../ca/ca-expiry.ts";
 import type { Issued, IssueRefusal, Issuer } from "../../ca/issuer.ts";
 import { hashOfSecret } from "../../ca/secrets.ts";
 import { setOtherAddresses, setReadyWorkloads } from "../../changes/host-changes.ts";
@@ -107,8 +108,16 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
       const { name, serviceAccounts } = host.value;
       const { version: serverVersion } = deps;
+      // `meshctl check` reads the root from the host's own files.
+      const intermediates = issuer.expiries.filter(({ kind }) => kind === "intermediate");
       const wallMs = clock.wallMs();
-      return c.json({ host: name, serviceAccounts, serverVersion, wallMs } satisfies SelfResponse);
+      return c.json({
+        host: name,
+        serviceAccounts,
+        serverVersion,
+        wallMs,
+        ...caWarningsOf(intermediates, wallMs),
+      } satisfies SelfResponse);
     })
     .get("/v1/membership", (c) => membershipResponse(c, deps))
     .delete("/v1/self", (c) => leave(c, deps))

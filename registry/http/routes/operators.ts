@@ -21,6 +21,7 @@ import { withoutProviderHeaders } from "../../../agent/api/telemetry/provider-he
 import { escalationCheck } from "../../auth/escalation-check.ts";
 import { isUsable } from "../../auth/operator-access.ts";
 import { writerCheck } from "../../auth/writer-rules.ts";
+import { caWarningsOf } from "../../ca/ca-expiry.ts";
 import type { ApplyRequest, Refusal } from "../../changes/mesh.ts";
 import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
 import { WORK_MAX, WorkLimit } from "../../changes/work-limit.ts";
@@ -302,6 +303,7 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
     ...(auditFailures.length === 0 ? {} : { auditFailures }),
     ...(sources.length === 0 ? {} : { sources }),
     ...(taskWarnings.length === 0 ? {} : { taskWarnings }),
+    ...caWarningsOf(deps.issuer.expiries, deps.clock.wallMs()),
     ...deps.secrets.expiringSoon(state, deps.clock.wallMs()),
     ...groupWarnings(state, (await store.access()).tokens, deps),
     ...(missing.length === 0 ? {} : { missing }),

@@ -76,12 +76,12 @@ export class Mesh {
     onBoth: readonly string[] = [],
     onServer: readonly string[] = [],
     addresses?: Addresses,
-    prepare?: (hosts: Hosts) => Promise<void>,
+    prepare?: (hosts: Hosts, mesh: Mesh) => Promise<void>,
   ): Promise<Mesh> {
     const hosts = await Hosts.up();
     const mesh = new Mesh(hosts, { a: [...onBoth, ...onA], b: onBoth }, onServer, addresses);
     try {
-      await prepare?.(hosts);
+      await prepare?.(hosts, mesh);
       await mesh.#start();
     } catch (cause) {
       for (const log of ["server", "agent-a", "agent-b"]) console.error(log, mesh.log(log));

@@ -17,6 +17,7 @@ const NO_PROGRAMS: Programs = {
   checkServer: async (options) =>
     (await import("../../../registry/main.ts")).loadServerConfig(options),
   migrate: unexpected,
+  ca: async (options) => (await import("../../../registry/main.ts")).openCa(options),
   join: unexpected,
   redirect: unexpected,
   containers: unexpected,

@@ -19,6 +19,10 @@ argument_specs:
         type: str
         default: ""
         description: A local directory with Wasm modules and pull secrets. The role copies it to /etc/ironmesh/plugins, and sets plugin-dir.
+      mesh_server_cacerts:
+        type: str
+        default: ""
+        description: A local directory in the layout of Istio's cacerts. The role imports it. Set it before the server's first start.
       mesh_server_consul_token:
         type: str
         default: ""

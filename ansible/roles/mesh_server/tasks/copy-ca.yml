@@ -29,12 +29,11 @@
     group: ironmesh-server
     mode: "0700"
 
-# The unit gives the server's user ownership of its state directory before each start.
 - name: Write the CA and the list of applied resources
   ansible.builtin.copy:
     content: "{{ item.content | b64decode | string }}"
     dest: "{{ item.item }}"
-    owner: root
+    owner: "{{ 'root' if item.item == mesh_server_record else 'ironmesh-server' }}"
     group: root
     mode: "0600"
   loop: "{{ mesh_server_shared.results }}"

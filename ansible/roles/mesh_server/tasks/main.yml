@@ -111,7 +111,7 @@
 - name: Install the configuration
   ansible.builtin.template:
     src: server.conf.j2
-    dest: /etc/ironmesh/server.conf
+    dest: "{{ mesh_server_config }}"
     owner: root
     group: root
     mode: "0644"
@@ -128,6 +128,10 @@
 - name: Share the CA between the servers
   ansible.builtin.include_tasks: ca.yml
   when: mesh_server_others | length > 0 and not mesh_server_ca.stat.exists
+
+- name: Import the operator's CA
+  ansible.builtin.include_tasks: import-ca.yml
+  when: mesh_server_cacerts | length > 0 and not ansible_check_mode
 
 - name: Enable and start the server
   ansible.builtin.systemd:

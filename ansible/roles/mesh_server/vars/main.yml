@@ -1,5 +1,6 @@
 ---
 mesh_server_state: /var/lib/ironmesh/server
+mesh_server_config: /etc/ironmesh/server.conf
 # The context with which the roles run meshctl on a server.
 mesh_server_contexts: /etc/ironmesh/operator.json
 # Each server has its own operator, because a new token for an operator revokes the previous one.

@@ -1,0 +1,156 @@
+// Tests `meshctl ca` with CAs from openssl, and the issuer that reads its files.
+import { afterAll, beforeEach, expect, setSystemTime, test } from "bun:test";
+import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { verifyChain } from "../../../agent/pki/verify-chain.ts";
+import { caWarningsOf } from "../../../registry/ca/ca-expiry.ts";
+import { CaFiles } from "../../../registry/ca/ca-files.ts";
+import { Issuer } from "../../../registry/ca/issuer.ts";
+import { meshctl } from "../../../test/support/base/cli-terminal.ts";
+import { type OpensslCaOptions, opensslCa } from "../../../test/support/security/openssl-ca.ts";
+
+const DAY_MS = 86_400_000;
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-ca-"));
+const under = (issuer?: string, options?: OpensslCaOptions) =>
+  opensslCa(directory, issuer, options);
+const [root, otherRoot] = [under(undefined, { key: "RSA" }), under()];
+const extended = (extensions: Record<string, string>) => under(root, { extensions });
+let state: string;
+const ca = (...words: string[]) => meshctl(["ca", ...words, "--state-dir", state]);
+const open = () =>
+  Issuer.open("mesh.local", { files: new CaFiles(state), nowMs: () => Date.now() });
+const read = (...path: string[]) => readFileSync(join(...path), "utf8");
+const INSTALLED = { exitCode: 0, out: expect.stringMatching(/^installed/) };
+
+beforeEach(() => {
+  setSystemTime();
+  state = join(mkdtempSync(join(directory, "state-")), "server");
+});
+afterAll(() => {
+  setSystemTime();
+  rmSync(directory, { recursive: true });
+});
+
+async function issueVerified(issuer: Issuer) {
+  const issued = await issuer.issueServer({ dns: ["localhost"], ips: ["127.0.0.1"] });
+  const trust = { trustDomain: "mesh.local", roots: issuer.trustBundle };
+  expect(await verifyChain(issued.certificates, trust, Date.now())).toMatchObject({ ok: true });
+  return issued;
+}
+
+function withFile(name: string, text: string | undefined, cacerts = under(root)): string {
+  if (text === undefined) rmSync(join(cacerts, name));
+  else writeFileSync(join(cacerts, name), text);
+  return cacerts;
+}
+
+test.each(["RSA", "P-256", "P-384"] as const)("an imported %s intermediate signs", async (key) => {
+  const cacerts = under(under(root), { key });
+  expect(await ca("import", cacerts)).toMatchObject(INSTALLED);
+  expect((await ca("import", cacerts)).out).toStartWith("unchanged");
+  const issuer = await open();
+  const [, ...chain] = (await issueVerified(issuer)).certificates;
+  expect([...chain, ...issuer.trustBundle].join("")).toBe(read(cacerts, "cert-chain.pem"));
+});
+
+const MISTAKES: readonly (readonly [RegExp, () => string])[] = [
+  [/ca-crl.pem: .*CRLs/, () => withFile("ca-crl.pem", "")],
+  [/ca-cert.pem: it is not PEM/, () => withFile("ca-cert.pem", "text")],
+  [/ca-cert.pem: it is self-signed/, () => root],
+  [/ca-key.pem: the file is missing/, () => withFile("ca-key.pem", undefined)],
+  [/ca-key.pem: .*another certificate/, () => withFile("ca-key.pem", read(root, "ca-key.pem"))],
+  [/cert-chain.pem: no chain/, () => withFile("cert-chain.pem", undefined, under(under(root)))],
+  [/cert-chain.pem: .* expired/, () => under(under(root, { days: 0 }))],
+  [
+    /cert-chain.pem: .*path length 0/,
+    () => under(extended({ basicConstraints: "CA:TRUE,pathlen:0" })),
+  ],
+  [/ca-cert.pem: .*not a CA/, () => extended({ basicConstraints: "CA:FALSE" })],
+  [/ca-cert.pem: .*keyCertSign/, () => extended({ keyUsage: "cRLSign" })],
+  [/ca-cert.pem: .*clientAuth/, () => extended({ extendedKeyUsage: "serverAuth" })],
+  [/unknown_critical_extension/, () => extended({ "1.2.3.4": "critical,ASN1:NULL" })],
+  [/forbid spiffe:..mesh.local/, () => extended({ nameConstraints: "permitted;URI:other.test" })],
+  [/forbid mesh.test/, () => extended({ nameConstraints: "permitted;DNS:other.test" })],
+];
+for (const [message, create] of MISTAKES)
+  test(`import writes nothing, and reports ${message}`, async () => {
+    const { exitCode, err } = await ca("import", create(), "--advertise", "mesh.test");
+    expect(err).toMatch(message);
+    expect([exitCode, existsSync(state)]).toEqual([1, false]);
+  });
+
+test("certificates omit the default names that name constraints forbid", async () => {
+  const cacerts = extended({ nameConstraints: "critical,permitted;DNS:mesh.test" });
+  const { err } = await ca("import", cacerts, "--advertise", "mesh.test");
+  expect(err).toMatch(/omits localhost.*metrics over TLS/s);
+  await issueVerified(await open());
+});
+
+test("a mesh rejects another root, unless its own root has cross-signed it", async () => {
+  await ca("import", under(root));
+  const issuer = await open();
+  const cacerts = under(otherRoot);
+  expect((await ca("import", cacerts)).err).toContain("this mesh has another root");
+  expect(await issuer.renew()).toBe(false);
+  const cross = under(root, { csr: read(otherRoot, "ca.csr") });
+  for (const name of ["cert-chain.pem", "root-cert.pem"])
+    withFile(name, read(cacerts, name) + read(cross, name), cacerts);
+  expect(await ca("import", cacerts)).toMatchObject(INSTALLED);
+  expect(await issuer.renew()).toBe(true);
+  await issueVerified(issuer);
+});
+
+test("a signed CSR is imported without a key, even after a second request", async () => {
+  const cacerts = under(root, { csr: (await ca("csr")).out });
+  await ca("csr");
+  await expect(open()).rejects.toThrow("meshctl ca import");
+  expect(await ca("import", cacerts)).toMatchObject(INSTALLED);
+  expect(existsSync(join(state, "ca/csr-key.pem"))).toBe(false);
+  await issueVerified(await open());
+});
+
+test("a leaf ends with the first CA of its chain that expires", async () => {
+  expect((await ca("import", under(under(root, { days: 2 })))).err).toContain("Get a new chain");
+  const endMs = Date.now() + 2 * DAY_MS;
+  setSystemTime(endMs - DAY_MS / 2);
+  expect((await issueVerified(await open())).notAfterMs).toBeLessThanOrEqual(endMs);
+});
+
+test("the issuer keeps its chain when the file is replaced by another mesh's", async () => {
+  await ca("import", under(root));
+  const [issuer, own] = [await open(), state];
+  state += "-other";
+  await open();
+  cpSync(join(state, "ca/intermediate.pem"), join(own, "ca/intermediate.pem"));
+  await expect(issuer.renew()).rejects.toThrow("ca/intermediate.pem is invalid");
+  await issueVerified(issuer);
+});
+
+test("the root key stays on the server unless a file outside the state holds it", async () => {
+  await open();
+  for (const file of [
+    join(root, "ca-key.pem"),
+    "/dev/null",
+    `${state}/ca/root.pem`,
+    `${state}-no/key`,
+  ])
+    expect((await ca("move-root-key", file)).exitCode).toBe(1);
+  expect(read(state, "ca/root.pem")).toContain("PRIVATE KEY");
+});
+
+test("with an offline root key, the server warns 90 days ahead until `ca renew` runs", async () => {
+  const [issuer, file] = [await open(), `${state}.key`];
+  const warnings = () => caWarningsOf(issuer.expiries, Date.now()).caWarnings;
+  await ca("move-root-key", file);
+  setSystemTime(issuer.notAfterMs - 91 * DAY_MS);
+  expect([await issuer.renew(), warnings()]).toEqual([false, undefined]);
+  setSystemTime(issuer.notAfterMs - 89 * DAY_MS);
+  expect(warnings()?.[0]?.hint).toContain("meshctl ca renew");
+  await issueVerified(await open());
+  expect((await ca("renew", "--root-key", join(root, "ca-key.pem"))).exitCode).toBe(1);
+  expect(await ca("renew", "--root-key", file)).toMatchObject(INSTALLED);
+  expect([await issuer.renew(), warnings()]).toEqual([true, undefined]);
+  await issueVerified(issuer);
+  expect(read(state, "ca/root.pem")).not.toContain("PRIVATE KEY");
+});

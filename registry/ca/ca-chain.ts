@@ -1,0 +1,80 @@
+// The chain from a server's intermediate to the mesh's root: its validity period, and the
+// certificates that it permits. Trial certificates decide that, so verifyChain() has the only rules.
+import { generateKeyPairSync, X509Certificate } from "node:crypto";
+import { serverIdentity } from "../../agent/api/schema/spiffe.ts";
+import { NAME_CONSTRAINTS_OID } from "../../agent/pki/name-constraints.ts";
+import { type ChainRefusal, verifyChain } from "../../agent/pki/verify-chain.ts";
+import { type CaKeyPair, issueCertificate } from "../../agent/pki/x509.ts";
+import { x509 } from "../../agent/pki/x509-package.ts";
+
+export interface Intermediate extends CaKeyPair {
+  /** PEM of the CAs between the intermediate and the root, its own issuer first. */
+  readonly issuers?: readonly string[];
+}
+
+export interface AltNames {
+  readonly dns: readonly string[];
+  readonly ips: readonly string[];
+}
+
+const NO_NAMES: AltNames = { dns: [], ips: [] };
+const TRIAL_LIFETIME_MS = 60_000;
+
+export class CaChain {
+  readonly trustDomain: string;
+  readonly rootPem: string;
+  readonly intermediate: Intermediate;
+  /** PEM of the certificates that follow a leaf, without the root. */
+  readonly certificates: readonly string[];
+  /** The period in which the root and all other certificates are valid. */
+  readonly notBeforeMs: number;
+  readonly notAfterMs: number;
+  readonly #hasNameConstraints: boolean;
+
+  constructor(trustDomain: string, rootPem: string, intermediate: Intermediate) {
+    this.trustDomain = trustDomain;
+    this.rootPem = rootPem;
+    this.intermediate = intermediate;
+    this.certificates = [intermediate.certificatePem, ...(intermediate.issuers ?? [])];
+    const all = [...this.certificates, rootPem].map((pem) => new x509.X509Certificate(pem));
+    this.notBeforeMs = Math.max(...all.map((one) => one.notBefore.getTime()));
+    this.notAfterMs = Math.min(...all.map((one) => one.notAfter.getTime()));
+    this.#hasNameConstraints = all.some((one) => one.getExtension(NAME_CONSTRAINTS_OID) !== null);
+  }
+
+  /** Issues a certificate for one minute. Its key must stay in this process. */
+  async issueTrial(identity: string, nowMs: number, names = NO_NAMES) {
+    const keys = generateKeyPairSync("ec", { namedCurve: "P-256" });
+    const publicKey = keys.publicKey.export({ type: "spki", format: "der" });
+    const request = { publicKey, identity, ...names, nowMs, lifetimeMs: TRIAL_LIFETIME_MS };
+    return {
+      certificates: [await issueCertificate(this.intermediate, request), ...this.certificates],
+      keyPem: String(keys.privateKey.export({ type: "pkcs8", format: "pem" })),
+    };
+  }
+
+  /** Why hosts would reject a server certificate with these names. Undefined: they accept it. */
+  async refusalAt(nowMs: number, names = NO_NAMES): Promise<ChainRefusal | undefined> {
+    const { trustDomain, rootPem } = this;
+    const { certificates } = await this.issueTrial(serverIdentity(trustDomain), nowMs, names);
+    const verified = await verifyChain(certificates, { trustDomain, roots: [rootPem] }, nowMs);
+    return verified.ok ? undefined : verified.error;
+  }
+
+  /** Omits the names that name constraints forbid, because one would invalidate the certificate. */
+  async permitted(names: AltNames): Promise<AltNames & { readonly omitted: readonly string[] }> {
+    const result: Record<keyof AltNames | "omitted", string[]> = { dns: [], ips: [], omitted: [] };
+    for (const type of ["dns", "ips"] as const)
+      for (const name of names[type]) {
+        const isForbidden =
+          this.#hasNameConstraints &&
+          (await this.refusalAt(this.notBeforeMs, { ...NO_NAMES, [type]: [name] })) !== undefined;
+        result[isForbidden ? "omitted" : type].push(name);
+      }
+    return result;
+  }
+}
+
+/** The certificate's subject on one line. */
+export const subjectOf = (pem: string): string =>
+  (new X509Certificate(pem).subject ?? "").replaceAll("\n", ", ");

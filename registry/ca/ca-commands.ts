@@ -1,0 +1,150 @@
+// Implements `meshctl ca` on a server's state directory. A running server reloads the files: see
+// Issuer.renew(). Each method validates before it writes, and throws an error for the operator.
+import { existsSync, lstatSync, mkdirSync, realpathSync, statSync, writeFileSync } from "node:fs";
+import { dirname } from "node:path";
+import { flushSync } from "../../agent/io/atomic-file.ts";
+import { createCaCsr, createIntermediate } from "../../agent/pki/x509.ts";
+import { CaChain, subjectOf } from "./ca-chain.ts";
+import { caWarningsOf, expiriesOf, isBuiltIn } from "./ca-expiry.ts";
+import { CaFiles, type Root } from "./ca-files.ts";
+import { readCacerts, readKeyOf } from "./cacerts.ts";
+import { type ChainUse, checkChain } from "./check-chain.ts";
+import { INTERMEDIATE_LIFETIME_MS } from "./issuer.ts";
+
+export interface CaCommandsConfig extends ChainUse {
+  readonly stateDir: string;
+  /** Undefined: that of the state directory, or else the default. */
+  readonly trustDomain: string | undefined;
+  readonly defaultTrustDomain: string;
+}
+
+export class CaCommands {
+  readonly #config: CaCommandsConfig;
+  readonly #trustDomain: string;
+
+  constructor(config: CaCommandsConfig) {
+    this.#config = config;
+    const known = this.#withFiles((files) => files.readTrustDomain(config.trustDomain));
+    this.#trustDomain = known ?? config.trustDomain ?? config.defaultTrustDomain;
+  }
+
+  /** Reuses the key until its certificate is imported, so an earlier request stays usable. */
+  async csr(): Promise<string> {
+    const pending = this.#withFiles((files) => files.readCsrKey());
+    const { csrPem, keyPem } = await createCaCsr(this.#trustDomain, pending);
+    this.#createParent();
+    this.#withFiles((files) => files.writeCsrKey(keyPem));
+    return csrPem;
+  }
+
+  async import(directory: string) {
+    const { nowMs } = this.#config;
+    const { root, caSha256, csrKey, current } = this.#withFiles((files) => ({
+      root: files.readRoot(),
+      caSha256: files.readCaSha256(),
+      csrKey: files.readCsrKey(),
+      current: files.readIntermediate(),
+    }));
+    const keys = [csrKey, current?.keyPem].filter((key) => key !== undefined);
+    const given = readCacerts(directory, { caSha256, keys, nowMs });
+    if (!given.ok) throw new Error(given.error);
+    const { rootPem, intermediate } = given.value;
+    const chain = new CaChain(this.#trustDomain, rootPem, intermediate);
+    const checked = await checkChain(chain, this.#config);
+    if (!checked.ok) throw new Error(`${directory}/ca-cert.pem: ${checked.error}`);
+    this.#createParent();
+    await this.#withFiles((files) => {
+      files.writeTrustDomain(this.#trustDomain);
+      if (root === undefined) files.writeRoot({ certificatePem: rootPem });
+      return files.writeIntermediate(intermediate);
+    });
+    if (csrKey === intermediate.keyPem) this.#withFiles((files) => files.removeCsrKey());
+    const before = [current?.certificatePem, ...(current?.issuers ?? [])];
+    return {
+      ...this.#summaryOf(chain, root, [...given.value.warnings, ...checked.value]),
+      isChanged: root === undefined || before.join() !== chain.certificates.join(),
+    };
+  }
+
+  /** Removes the root key from the server, but only after `file` durably holds it. */
+  moveRootKey(file: string): void {
+    const { certificatePem, keyPem } = this.#builtInRoot();
+    if (keyPem === undefined) throw new Error("this server has no root key: it is already offline");
+    const target = realpathSync(existsSync(file) ? file : dirname(file));
+    if (`${target}/`.startsWith(`${realpathSync(this.#config.stateDir)}/`))
+      throw new Error(`${file} is in the state directory: choose a file on other storage`);
+    if (!existsSync(file)) writeFileSync(file, keyPem, { flag: "wx", mode: 0o600 });
+    if (!readKeyOf(certificatePem, file).ok)
+      throw new Error(`${file} exists with other content: choose a new file`);
+    for (const path of [file, dirname(file)]) flushSync(path);
+    this.#withFiles((files) => files.writeRoot({ certificatePem }));
+  }
+
+  /** Signs a new intermediate. The root key stays in this process's memory. */
+  async renew(rootKeyFile: string) {
+    const [root, trustDomain, { nowMs }] = [this.#builtInRoot(), this.#trustDomain, this.#config];
+    const key = readKeyOf(root.certificatePem, rootKeyFile);
+    if (!key.ok) throw new Error(key.error);
+    const request = { trustDomain, nowMs, lifetimeMs: INTERMEDIATE_LIFETIME_MS };
+    const intermediate = await createIntermediate({ ...root, keyPem: key.value }, request);
+    const chain = new CaChain(trustDomain, root.certificatePem, intermediate);
+    const refusal = await chain.refusalAt(nowMs);
+    if (refusal !== undefined)
+      throw new Error(`the root is not valid (${refusal}): check this machine's clock`);
+    await this.#withFiles((files) => files.writeIntermediate(intermediate));
+    return { ...this.#summaryOf(chain, root, []), isChanged: true };
+  }
+
+  #summaryOf(chain: CaChain, root: Root | undefined, warnings: readonly string[]) {
+    const expiries = expiriesOf(chain, root?.keyPem !== undefined);
+    const { caWarnings = [] } = caWarningsOf(expiries, this.#config.nowMs);
+    return {
+      subject: subjectOf(chain.intermediate.certificatePem),
+      trustDomain: chain.trustDomain,
+      notAfterMs: chain.notAfterMs,
+      warnings: [...warnings, ...caWarnings.map(({ message, hint }) => `${message}. ${hint}`)],
+    };
+  }
+
+  #builtInRoot(): Root {
+    const root = this.#withFiles((files) => files.readRoot());
+    if (root === undefined)
+      throw new Error(
+        `${this.#config.stateDir} has no CA: run this on a config server, or set --state-dir`,
+      );
+    if (!isBuiltIn(root.certificatePem))
+      throw new Error(
+        "this mesh has an imported root: use `meshctl ca csr` and `meshctl ca import`",
+      );
+    return root;
+  }
+
+  /** The parent may also hold an agent's state, so it must not get the CA's mode. */
+  #createParent(): void {
+    mkdirSync(dirname(this.#config.stateDir), { recursive: true, mode: 0o755 });
+  }
+
+  /**
+   * Root accesses the state directory as its owner. The server can then read new files, and a
+   * symlink that it planted gains no privilege. `use` must access the files synchronously.
+   */
+  #withFiles<T>(use: (files: CaFiles) => T): T {
+    const { stateDir } = this.#config;
+    const files = new CaFiles(stateDir);
+    const entry = lstatSync(stateDir, { throwIfNoEntry: false });
+    if (entry === undefined || process.geteuid?.() !== 0) return use(files);
+    const owner = entry.uid === 0 ? statSync(stateDir) : entry;
+    if (owner.uid === 0) return use(files);
+    const [gid, groups] = [process.getegid?.() ?? 0, process.getgroups?.() ?? []];
+    try {
+      process.setgroups?.([]);
+      process.setegid?.(owner.gid);
+      process.seteuid?.(owner.uid);
+      return use(files);
+    } finally {
+      process.seteuid?.(0);
+      process.setegid?.(gid);
+      process.setgroups?.(groups);
+    }
+  }
+}

@@ -1,0 +1,62 @@
+// When the CA's certificates need an operator, and the next action. `meshctl check`, `meshctl
+// status` and the dashboard show this. docs/monitoring/alerts.yml has the same thresholds.
+import { X509Certificate } from "node:crypto";
+import type { CaWarning } from "../../agent/api/session/session.ts";
+import { type CaChain, subjectOf } from "./ca-chain.ts";
+
+/** A new root needs every host to join again, so the warning comes early. */
+const ROOT_SOON_MS = 180 * 86_400_000;
+const INTERMEDIATE_SOON_MS = 90 * 86_400_000;
+
+export interface CaExpiry {
+  readonly kind: "root" | "intermediate";
+  readonly name: string;
+  readonly notAfterMs: number;
+  /** The remaining time below which the certificate needs attention. */
+  readonly soonMs: number;
+  readonly action: string;
+}
+
+const ACTIONS = {
+  root: "The root cannot be renewed. Create a mesh with a new root before it expires, and join all hosts again.",
+  automatic: "The config server renews it, and logs a failure.",
+  offline: "Run `meshctl ca renew --root-key FILE` on the config server.",
+  imported: "Get a new chain from your CA, and run `meshctl ca import DIR` on the config server.",
+};
+
+/** One entry for the root, and one for each certificate of the chain. */
+export function expiriesOf(chain: CaChain, hasRootKey: boolean): readonly CaExpiry[] {
+  const read = (pem: string) => ({
+    name: subjectOf(pem),
+    notAfterMs: Date.parse(new X509Certificate(pem).validTo),
+  });
+  const root = read(chain.rootPem);
+  const renewal = hasRootKey ? "automatic" : isBuiltIn(chain.rootPem) ? "offline" : "imported";
+  return [
+    { kind: "root", ...root, soonMs: ROOT_SOON_MS, action: ACTIONS.root },
+    ...chain.certificates.map(read).map((one) => ({
+      kind: "intermediate" as const,
+      ...one,
+      soonMs: INTERMEDIATE_SOON_MS,
+      action: ACTIONS[one.notAfterMs < root.notAfterMs ? renewal : "root"],
+    })),
+  ];
+}
+
+/** Whether createRoot() named this root. */
+export const isBuiltIn = (rootPem: string): boolean =>
+  /^O=Ironmesh, CN=root [0-9a-f]{8} of /.test(subjectOf(rootPem));
+
+/** The field for API responses. It is absent if no certificate expires soon. */
+export function caWarningsOf(
+  expiries: readonly CaExpiry[],
+  nowMs: number,
+): { readonly caWarnings?: readonly CaWarning[] } {
+  const caWarnings = expiries
+    .filter(({ notAfterMs, soonMs }) => notAfterMs - nowMs < soonMs)
+    .map(({ kind, name, notAfterMs, action }) => ({
+      message: `the ${kind} CA "${name}" expires at ${new Date(notAfterMs).toISOString()}`,
+      hint: action,
+    }));
+  return caWarnings.length === 0 ? {} : { caWarnings };
+}
