@@ -1,18 +1,11 @@
 // Reads and validates a member's state files for the CLI (docs/reference/limits.md, "Files"): its name,
 // trusted roots and keys. Keys are never printed.
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import {
-  closeSync,
-  constants,
-  fstatSync,
-  openSync,
-  readdirSync,
-  readSync,
-  statSync,
-} from "node:fs";
+import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { codeOf, messageOf } from "../../agent/base/errors.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import { readStateFile } from "../../agent/io/read-state-file.ts";
 import { AS_ROOT, type NotChecked } from "./finding.ts";
 
 export interface FileMode {
@@ -51,7 +44,6 @@ export interface Root {
   readonly notAfterMs: number;
 }
 
-const FILE_BYTES_MAX = 1_048_576;
 const HOST_ACCOUNT = "/ns/ironmesh-system/sa/host.";
 
 /** Returns undefined if this host has not joined. */
@@ -111,23 +103,6 @@ function readAll(stateDir: string): HostFiles {
 function modeOf(path: string): FileMode {
   const { uid, mode } = statSync(path);
   return { path, uid, mode: mode & 0o777 };
-}
-
-/**
- * Throws for a symlink, a pipe, a device, or a file above 1 MiB, because root reads these files and
- * the agent's user owns them.
- */
-export function readStateFile(path: string): string {
-  const fd = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
-  try {
-    const stats = fstatSync(fd);
-    if (!stats.isFile() || stats.size > FILE_BYTES_MAX)
-      throw new Error(`${path} is not a regular file of at most ${FILE_BYTES_MAX} bytes`);
-    const bytes = Buffer.alloc(stats.size);
-    return bytes.toString("utf8", 0, readSync(fd, bytes, 0, bytes.length, 0));
-  } finally {
-    closeSync(fd);
-  }
 }
 
 function readJson(path: string, damaged: string[]): { readonly [name: string]: unknown } {

@@ -1,6 +1,6 @@
 // Installs this host's agent as a systemd service (executable, units, user and state directory),
 // and starts it. Every step is idempotent.
-import { existsSync, mkdirSync, realpathSync } from "node:fs";
+import { chmodSync, existsSync, mkdirSync, realpathSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { copyAtomicSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { CommandFailure } from "../base/failure.ts";
@@ -95,7 +95,7 @@ export function installJoinUnit(): void {
   const again = "correct that, then run `meshctl join --at-boot` again";
   installExecutable();
   writeMissing(JOIN_FILES);
-  mkdirSync(dirname(JOIN_TOKEN_FILE), { recursive: true, mode: 0o755 });
+  createParent(JOIN_TOKEN_FILE);
   runOrFail(again, "systemctl", "enable", "--quiet", JOIN_UNIT);
   if (isSystemdHost()) runOrFail(again, "systemctl", "start", "--no-block", JOIN_UNIT);
 }
@@ -122,11 +122,20 @@ export function writeMissing(files: readonly UnitFile[]): void {
 export function installExecutable(): void {
   if (isPackaged()) return;
   if (existsSync(EXECUTABLE) && realpathSync(EXECUTABLE) === realpathSync(process.execPath)) return;
-  mkdirSync(dirname(EXECUTABLE), { recursive: true, mode: 0o755 });
+  createParent(EXECUTABLE);
   copyAtomicSync(process.execPath, EXECUTABLE, 0o755);
 }
 
 export function installFile(path: string, text: string): void {
-  mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
+  createParent(path);
   writeAtomicSync(path, text, { mode: 0o644 });
+}
+
+/** Ignores root's umask, because the services' users must enter these directories. */
+function createParent(path: string): void {
+  const parent = dirname(path);
+  if (existsSync(parent)) return;
+  createParent(parent);
+  mkdirSync(parent, { recursive: true, mode: 0o755 });
+  chmodSync(parent, 0o755);
 }

@@ -1,7 +1,7 @@
 // Implements `meshctl ca` on a server's state directory. A running server reloads the files: see
 // Issuer.renew(). Each method validates before it writes, and throws an error for the operator.
 import { existsSync, lstatSync, mkdirSync, realpathSync, statSync, writeFileSync } from "node:fs";
-import { dirname } from "node:path";
+import { dirname, join } from "node:path";
 import { flushSync } from "../../agent/io/atomic-file.ts";
 import { createCaCsr, createIntermediate } from "../../agent/pki/x509.ts";
 import { CaChain, subjectOf } from "./ca-chain.ts";
@@ -24,8 +24,10 @@ export class CaCommands {
 
   constructor(config: CaCommandsConfig) {
     this.#config = config;
-    const known = this.#withFiles((files) => files.readTrustDomain(config.trustDomain));
-    this.#trustDomain = known ?? config.trustDomain ?? config.defaultTrustDomain;
+    const known = this.#withFiles((files) =>
+      files.readTrustDomain(files.isInUse ? config.trustDomain : undefined),
+    );
+    this.#trustDomain = config.trustDomain ?? known ?? config.defaultTrustDomain;
   }
 
   /** Reuses the key until its certificate is imported, so an earlier request stays usable. */
@@ -33,17 +35,21 @@ export class CaCommands {
     const pending = this.#withFiles((files) => files.readCsrKey());
     const { csrPem, keyPem } = await createCaCsr(this.#trustDomain, pending);
     this.#createParent();
-    this.#withFiles((files) => files.writeCsrKey(keyPem));
+    this.#withFiles((files) => {
+      files.writeTrustDomain(this.#trustDomain);
+      files.writeCsrKey(keyPem);
+    });
     return csrPem;
   }
 
   async import(directory: string) {
     const { nowMs } = this.#config;
-    const { root, caSha256, csrKey, current } = this.#withFiles((files) => ({
+    const { root, caSha256, csrKey, current, trustDomain } = this.#withFiles((files) => ({
+      trustDomain: files.readTrustDomain(undefined),
       root: files.readRoot(),
       caSha256: files.readCaSha256(),
       csrKey: files.readCsrKey(),
-      current: files.readIntermediate(),
+      current: files.readIntermediateIfIntact(),
     }));
     const keys = [csrKey, current?.keyPem].filter((key) => key !== undefined);
     const given = readCacerts(directory, { caSha256, keys, nowMs });
@@ -54,6 +60,8 @@ export class CaCommands {
     if (!checked.ok) throw new Error(`${directory}/ca-cert.pem: ${checked.error}`);
     this.#createParent();
     await this.#withFiles((files) => {
+      if (files.readCaSha256() !== caSha256)
+        throw new Error("the server's root changed during the import: run the command again");
       files.writeTrustDomain(this.#trustDomain);
       if (root === undefined) files.writeRoot({ certificatePem: rootPem });
       return files.writeIntermediate(intermediate);
@@ -62,7 +70,10 @@ export class CaCommands {
     const before = [current?.certificatePem, ...(current?.issuers ?? [])];
     return {
       ...this.#summaryOf(chain, root, [...given.value.warnings, ...checked.value]),
-      isChanged: root === undefined || before.join() !== chain.certificates.join(),
+      isChanged:
+        root === undefined ||
+        trustDomain !== this.#trustDomain ||
+        before.join() !== chain.certificates.join(),
     };
   }
 
@@ -71,7 +82,8 @@ export class CaCommands {
     const { certificatePem, keyPem } = this.#builtInRoot();
     if (keyPem === undefined) throw new Error("this server has no root key: it is already offline");
     const target = realpathSync(existsSync(file) ? file : dirname(file));
-    if (`${target}/`.startsWith(`${realpathSync(this.#config.stateDir)}/`))
+    const own = [".", "ca"].map((name) => realpathSync(join(this.#config.stateDir, name)));
+    if (own.some((directory) => `${target}/`.startsWith(`${directory}/`)))
       throw new Error(`${file} is in the state directory: choose a file on other storage`);
     if (!existsSync(file)) writeFileSync(file, keyPem, { flag: "wx", mode: 0o600 });
     if (!readKeyOf(certificatePem, file).ok)

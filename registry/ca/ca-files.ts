@@ -2,14 +2,16 @@
 // written atomically. Certificates and their key share one file, so they always match. A read
 // returns undefined if the file does not exist, and throws if it is damaged.
 
-import { mkdirSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
 import { codeOf } from "../../agent/base/errors.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import { readStateFile } from "../../agent/io/read-state-file.ts";
 import type { StateFiles } from "../../agent/io/state-files.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
 import type { Intermediate } from "./ca-chain.ts";
+import { MESH_SECRET_FILE } from "./mesh-secret.ts";
 
 export interface Root {
   readonly certificatePem: string;
@@ -23,6 +25,8 @@ const CSR_KEY = "ca/csr-key.pem";
 const TRUST_DOMAIN = "ca/trust-domain";
 const CERTIFICATE = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----\n?/g;
 const KEY = /-----BEGIN PRIVATE KEY-----[^-]+-----END PRIVATE KEY-----\n?/;
+
+class DamagedFileError extends Error {}
 
 export class CaFiles {
   readonly #stateDir: string;
@@ -48,6 +52,11 @@ export class CaFiles {
     return [INTERMEDIATE, CA_HASH_FILE].some((path) => this.#read(path) !== undefined);
   }
 
+  /** Whether a server has started with this CA, here or before the directory was copied. */
+  get isInUse(): boolean {
+    return [MESH_SECRET_FILE, CA_HASH_FILE].some((path) => existsSync(join(this.#stateDir, path)));
+  }
+
   /** The SHA-256 of the mesh's root, even if the root's file is lost. */
   readCaSha256(): string | undefined {
     const root = this.readRoot();
@@ -59,6 +68,16 @@ export class CaFiles {
     if (found === undefined) return undefined;
     if (found.keyPem === undefined) throw this.#damaged(INTERMEDIATE);
     return { ...found, keyPem: found.keyPem };
+  }
+
+  /** Returns undefined for a damaged file too, so that an import can replace it. */
+  readIntermediateIfIntact(): Intermediate | undefined {
+    try {
+      return this.readIntermediate();
+    } catch (cause) {
+      if (cause instanceof DamagedFileError) return undefined;
+      throw cause;
+    }
   }
 
   /** Without `files`, the write is synchronous. */
@@ -105,9 +124,11 @@ export class CaFiles {
 
   #read(path: string): string | undefined {
     try {
-      return this.#files?.readSync(path) ?? readFileSync(join(this.#stateDir, path), "utf8");
+      return this.#files?.readSync(path) ?? readStateFile(join(this.#stateDir, path));
     } catch (cause) {
       if (codeOf(cause) === "ENOENT") return undefined;
+      if (codeOf(cause) === "ELOOP")
+        throw new Error(`${join(this.#stateDir, path)} is a symlink: replace it by a regular file`);
       throw cause;
     }
   }
@@ -118,6 +139,8 @@ export class CaFiles {
   }
 
   #damaged(path: string): Error {
-    return new Error(`${join(this.#stateDir, path)} is damaged: restore it from your backup`);
+    return new DamagedFileError(
+      `${join(this.#stateDir, path)} is damaged: restore it from your backup`,
+    );
   }
 }

@@ -126,6 +126,9 @@ export class Issuer {
     }
     const intermediate = await loadIntermediate(files, root, trustDomain, nowMs);
     const chain = new CaChain(trustDomain, root.certificatePem, intermediate);
+    // The server starts despite a wrong clock or an expired chain, which renew() reports.
+    const refusal = await chain.refusalAt(chain.notBeforeMs);
+    if (refusal !== undefined && refusal !== "expired") throw invalidIntermediate(refusal);
     return new Issuer(chain, root.keyPem !== undefined, deps);
   }
 
@@ -201,12 +204,16 @@ export class Issuer {
       throw new Error("ca/root.pem is missing or has another root: restore it from your backup");
     this.#hasRootKey = root.keyPem !== undefined;
     const stored = await loadIntermediate(this.#files, root, trustDomain, nowMs);
-    if ([stored.certificatePem, ...(stored.issuers ?? [])].join() === certificates.join())
-      return false;
+    if ([stored.certificatePem, ...(stored.issuers ?? [])].join() === certificates.join()) {
+      if (this.#chain.notBeforeMs <= nowMs && nowMs <= this.notAfterMs) return false;
+      if (this.#hasRootKey) return false; // a corrected clock is enough
+      throw new Error(
+        `the CA's chain has expired or is not yet valid: set this machine's clock, or ${REPLACE_HINT}`,
+      );
+    }
     const chain = new CaChain(trustDomain, rootPem, stored);
     const refusal = await chain.refusalAt(nowMs);
-    if (refusal !== undefined)
-      throw new Error(`ca/intermediate.pem is invalid (${refusal}): ${REPLACE_HINT}`);
+    if (refusal !== undefined) throw invalidIntermediate(refusal);
     this.#chain = chain;
     return true;
   }
@@ -252,6 +259,9 @@ export function isGranted(identity: string, grant: Grant, trustDomain: string): 
   const { namespace, serviceAccount } = parsed.value;
   return grant.serviceAccounts.includes(`${namespace}/${serviceAccount}`);
 }
+
+const invalidIntermediate = (refusal: string): Error =>
+  new Error(`ca/intermediate.pem is invalid (${refusal}): ${REPLACE_HINT}`);
 
 /** Reads the intermediate. With the root key, it first replaces one that is missing or due. */
 async function loadIntermediate(

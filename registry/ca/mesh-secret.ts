@@ -6,6 +6,7 @@ import { dirname, join } from "node:path";
 import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 
+export const MESH_SECRET_FILE = "ca/mesh-secret";
 const KEY_BYTES = 32;
 const RESTORE_HINT = "restore it from your backup, or copy it from another server of the mesh";
 
@@ -38,7 +39,7 @@ export function openMeshKeys(stateDir: string): MeshKeys {
 }
 
 function openSecret(stateDir: string): Uint8Array {
-  const path = join(stateDir, "ca", "mesh-secret");
+  const path = join(stateDir, MESH_SECRET_FILE);
   if (!existsSync(path)) {
     if (existsSync(join(stateDir, CA_HASH_FILE)))
       throw new Error(`${path} is missing, and the stored secrets need it: ${RESTORE_HINT}`);

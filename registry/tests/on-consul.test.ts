@@ -42,6 +42,7 @@ import { TestConsul } from "../../test/support/server/consul.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
 import { publishToConsul } from "../catalog/consul.ts";
 import { ConsulClient } from "../consul/client.ts";
+import { openCa } from "../main.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 import { PREFIX_DEFAULT } from "../store/consul-state.ts";
 
@@ -70,6 +71,10 @@ beforeAll(async () => {
   // As an operator would, gives the second server a copy of the CA and nothing else.
   mkdirSync(join(root, "two"), { mode: 0o700 });
   cpSync(join(root, "one/ca"), join(root, "two/ca"), { recursive: true });
+  // It then has its own intermediate, and no root key.
+  const ca = await openCa({ stateDir: join(root, "two") });
+  ca.moveRootKey(join(root, "root-key.pem"));
+  await ca.renew(join(root, "root-key.pem"));
   second = await start(join(root, "two"));
   operatorToken = readFileSync(first.operatorTokenFile, "utf8").trim();
 });

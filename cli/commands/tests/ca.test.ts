@@ -1,12 +1,23 @@
 // Tests `meshctl ca` with CAs from openssl, and the issuer that reads its files.
 import { afterAll, beforeEach, expect, setSystemTime, test } from "bun:test";
-import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import {
+  cpSync,
+  existsSync,
+  mkdtempSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { verifyChain } from "../../../agent/pki/verify-chain.ts";
 import { caWarningsOf } from "../../../registry/ca/ca-expiry.ts";
 import { CaFiles } from "../../../registry/ca/ca-files.ts";
 import { Issuer } from "../../../registry/ca/issuer.ts";
+import { openMeshKeys } from "../../../registry/ca/mesh-secret.ts";
+import { openCa } from "../../../registry/main.ts";
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
 import { type OpensslCaOptions, opensslCa } from "../../../test/support/security/openssl-ca.ts";
 
@@ -153,4 +164,62 @@ test("with an offline root key, the server warns 90 days ahead until `ca renew` 
   expect([await issuer.renew(), warnings()]).toEqual([true, undefined]);
   await issueVerified(issuer);
   expect(read(state, "ca/root.pem")).not.toContain("PRIVATE KEY");
+});
+
+test("the root key is not moved onto itself when ca/ is on other storage", async () => {
+  await open();
+  renameSync(`${state}/ca`, `${state}-ca`);
+  symlinkSync(`${state}-ca`, `${state}/ca`);
+  await ca("move-root-key", `${state}-ca/root.pem`);
+  expect(read(state, "ca/root.pem")).toContain("PRIVATE KEY");
+});
+
+test("an import keeps a root that a server has created meanwhile", async () => {
+  await open();
+  renameSync(state, `${state}-started`);
+  const cacerts = under(root);
+  const importing = (await openCa({ stateDir: state })).import(cacerts);
+  renameSync(`${state}-started`, state);
+  await expect(importing).rejects.toThrow("changed during the import");
+  expect(read(state, "ca/root.pem")).toContain("PRIVATE KEY");
+});
+
+test.each([
+  ["damaged", () => "text"],
+  ["invalid", () => read(under(otherRoot), "ca-cert.pem") + read(state, "ca/intermediate.pem")],
+])("a server does not start while its intermediate is %s", async (word, create) => {
+  await ca("import", under(root));
+  writeFileSync(`${state}/ca/intermediate.pem`, create());
+  await expect(open()).rejects.toThrow(`intermediate.pem is ${word}`);
+  expect(await ca("import", under(root))).toMatchObject(INSTALLED);
+  await issueVerified(await open());
+});
+
+test("an import uses the CSR's trust domain, which can change until the first start", async () => {
+  const cacerts = under(root, { csr: (await ca("csr", "--trust-domain", "a.test")).out });
+  expect((await ca("import", cacerts)).out).toContain("signs for a.test");
+  expect(await ca("import", cacerts, "--trust-domain", "b.test")).toMatchObject(INSTALLED);
+  openMeshKeys(state);
+  expect((await ca("import", cacerts, "--trust-domain", "c.test")).err).toContain("domain b.test");
+});
+
+test.each(["trust-domain", "csr-key.pem"])("a symlink at %s is not read", async (name) => {
+  await open();
+  await ca("move-root-key", `${state}.key`);
+  rmSync(`${state}/ca/${name}`, { force: true });
+  symlinkSync(`${state}.key`, `${state}/ca/${name}`);
+  const words = name === "trust-domain" ? ["renew", "--root-key", `${state}.key`] : ["csr"];
+  expect(await ca(...words)).toMatchObject({ err: expect.stringContaining("regular file") });
+});
+
+test("the server reports an intermediate that was renewed under a wrong clock", async () => {
+  const { notAfterMs } = await open();
+  await ca("move-root-key", `${state}.key`);
+  setSystemTime(notAfterMs);
+  await ca("renew", "--root-key", `${state}.key`);
+  setSystemTime();
+  const issuer = await open();
+  await expect(issuer.renew()).rejects.toThrow(/clock.*meshctl ca renew/);
+  await ca("renew", "--root-key", `${state}.key`);
+  expect(await issuer.renew()).toBe(true);
 });
