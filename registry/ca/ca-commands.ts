@@ -147,16 +147,18 @@ export class CaCommands {
     if (entry === undefined || process.geteuid?.() !== 0) return use(files);
     const owner = entry.uid === 0 ? statSync(stateDir) : entry;
     if (owner.uid === 0) return use(files);
+    if (process.setgroups === undefined)
+      throw new Error(`Deno cannot drop root's groups: run this as the owner of ${stateDir}`);
     const [gid, groups] = [process.getegid?.() ?? 0, process.getgroups?.() ?? []];
     try {
-      process.setgroups?.([]);
+      process.setgroups([]);
       process.setegid?.(owner.gid);
       process.seteuid?.(owner.uid);
       return use(files);
     } finally {
       process.seteuid?.(0);
       process.setegid?.(gid);
-      process.setgroups?.(groups);
+      process.setgroups(groups);
     }
   }
 }

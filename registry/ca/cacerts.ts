@@ -177,8 +177,8 @@ function flawOf(one: X509Certificate, below: number, nowMs: number): string | un
   if (ca !== true) return "is not a CA: get a certificate with basicConstraints CA:TRUE";
   if (pathLength < below)
     return `has path length ${pathLength}, and this chain needs ${below}: use a CA that may sign other CAs`;
-  const { usages = 0 } = parsed.getExtension(x509.KeyUsagesExtension) ?? {};
-  if ((usages & x509.KeyUsageFlags.keyCertSign) === 0)
+  const usages = parsed.getExtension(x509.KeyUsagesExtension)?.usages;
+  if (usages !== undefined && (usages & x509.KeyUsageFlags.keyCertSign) === 0)
     return "may not sign certificates: get a certificate with keyUsage keyCertSign";
   const purposes = parsed.getExtension(x509.ExtendedKeyUsageExtension)?.usages;
   const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;

@@ -65,6 +65,12 @@ test.each(["RSA", "P-256", "P-384"] as const)("an imported %s intermediate signs
   expect([...chain, ...issuer.trustBundle].join("")).toBe(read(cacerts, "cert-chain.pem"));
 });
 
+test("a root without a key usage, as `openssl req -x509` creates it, is imported", async () => {
+  const cacerts = under(under(undefined, { extensions: { keyUsage: "" } }));
+  expect(await ca("import", cacerts)).toMatchObject(INSTALLED);
+  await issueVerified(await open());
+});
+
 const MISTAKES: readonly (readonly [RegExp, () => string])[] = [
   [/ca-crl.pem: .*CRLs/, () => withFile("ca-crl.pem", "")],
   [/ca-cert.pem: it is not PEM/, () => withFile("ca-cert.pem", "text")],

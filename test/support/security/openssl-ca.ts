@@ -42,6 +42,7 @@ export function opensslCa(parent: string, issuer?: string, options: OpensslCaOpt
   write(
     "ca.conf",
     Object.entries(extensions)
+      .filter(([, value]) => value !== "")
       .map((entry) => entry.join("="))
       .join("\n"),
   );
