@@ -48,6 +48,10 @@ function underDeno(runtime: string): void {
     expect(suite("security/key-exchange")).toBe(2);
   });
 
+  test("agents carry traffic under an imported CA, also while the server restarts", () => {
+    expect(suite("security/own-ca", "carries HTTP|server restarts")).toBe(2);
+  });
+
   test("agents and servers send audit records to real collectors", () => {
     expect(suite("observability/audit", "^each collector")).toBe(2);
   });

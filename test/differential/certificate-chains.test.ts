@@ -26,6 +26,14 @@ const lifetimeMs = 3_600_000;
 const trustDomain = "mesh.corp.test";
 const identity = `spiffe://${trustDomain}/ns/default/sa/a`;
 const runtime = "Deno" in globalThis ? "deno" : "bun";
+/** Besides name constraints, the rejections that are compared in handshakes too. */
+const COMPARED_REJECTIONS = [
+  "a CA for code signing",
+  "a CA for any purpose",
+  "an expired, needed cross-certificate",
+  "an excluded address",
+  "an MD5 signature",
+];
 const loop = new Loop();
 let directory: string;
 /** The root of the other end, so that each direction is judged alone. */
@@ -51,8 +59,7 @@ for (const [name, chainCase] of Object.entries(CHAIN_CASES)) {
     const [chain, roots] = [keys.certificates, trusted.map(pemAt)];
     const ours = await verifyChain(chain, { trustDomain, roots }, Date.now());
     expect(ours.ok ? undefined : ours.error).toBe(refusal);
-    // Imports apply our stricter rules. Name constraints must hold in every handshake too.
-    if (!ours.ok && !ours.error.startsWith("name_")) return;
+    if (!ours.ok && !ours.error.startsWith("name_") && !COMPARED_REJECTIONS.includes(name)) return;
     const isUnsupported =
       runtime === "deno" && unsupportedByDeno([...chain, ...roots]) !== undefined;
     const inTls = !isUnsupported && ours.ok;

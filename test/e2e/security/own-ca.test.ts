@@ -1,6 +1,7 @@
 // Tests a mesh under a company's CA from openssl: an RSA root, three intermediates and name
 // constraints. Root runs `meshctl ca`, and the server runs as its own user.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { execFileSync } from "node:child_process";
 import { createPrivateKey } from "node:crypto";
 import {
   chownSync,
@@ -17,7 +18,9 @@ import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
 const can = await canRun("an operator's CA");
-const nameConstraints = `critical,permitted;URI:mesh.local,permitted;DNS:example.com,permitted;IP:${ADDRESS.c}/255.255.255.255`;
+/** Deno rejects URI constraints. test/deno/mesh.test.ts sets the variable. */
+const uri = process.env["IRONMESH_TEST_RUNTIME"] === "deno" ? "" : "permitted;URI:mesh.local,";
+const nameConstraints = `critical,${uri}permitted;DNS:example.com,permitted;IP:${ADDRESS.c}/255.255.255.255`;
 let mesh: Mesh;
 let issuer: string;
 let first: string;
@@ -43,13 +46,9 @@ beforeAll(async () => {
         opensslCa(directory, root, { key: "P-384", extensions: { nameConstraints } }),
       );
       first = opensslCa(directory, issuer, { key: "RSA", days: 80 });
-      await early.meshctl(
-        "ca",
-        "import",
-        first,
-        "--state-dir",
-        createServerDirectory(early.stateOf("server")),
-      );
+      const state = early.stateOf("server");
+      await early.meshctl("ca", "import", first, "--state-dir", state);
+      execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]); // as the unit does
     },
   );
   const client = await mesh.remote("a", UID.client);
