@@ -12,8 +12,8 @@ import { hostAddresses } from "../agent/os/host/host-facts.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
-import { openMeshKeys } from "./ca/mesh-secret.ts";
 import { isHost, ServerNames, splitAdvertised } from "./http/server-names.ts";
+import { openMeshKeys } from "./keys/mesh-secret.ts";
 import { type RegistryConfig, startRegistry } from "./registry.ts";
 import type { MigrationSummary } from "./store/migrate.ts";
 

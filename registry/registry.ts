@@ -25,10 +25,7 @@ import { SignedLogs } from "./audit/signed-logs.ts";
 import { Logins } from "./auth/logins.ts";
 import { SessionStore } from "./auth/session-store.ts";
 import { CaFiles } from "./ca/ca-files.ts";
-import { gossipKeys } from "./ca/gossip-keys.ts";
 import { Issuer, LEAF_LIFETIME_MS, type ServerCredentials } from "./ca/issuer.ts";
-import { type MeshKeys, openMeshKeys } from "./ca/mesh-secret.ts";
-import { Vault } from "./ca/vault.ts";
 import type { ConsulCatalogLink } from "./catalog/consul.ts";
 import { EmbeddedCatalog } from "./catalog/embedded.ts";
 import { Mesh } from "./changes/mesh.ts";
@@ -64,6 +61,9 @@ import { createApp, READY_PATH, routesOf } from "./http/routes/app.ts";
 import { graphNow } from "./http/routes/graph.ts";
 import { ServerNames, urlOf } from "./http/server-names.ts";
 import { Sessions } from "./http/sessions.ts";
+import { gossipKeys } from "./keys/gossip-keys.ts";
+import { type MeshKeys, openMeshKeys } from "./keys/mesh-secret.ts";
+import { SecretCipher } from "./keys/secret-cipher.ts";
 import { metricsRoutes } from "./metrics/routes.ts";
 import { ServerMeter } from "./metrics/server-meter.ts";
 import { EMPTY_MESH_INDEX } from "./model/mesh-index.ts";
@@ -169,9 +169,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   const meshKeys = openMeshKeys(config.stateDir);
   const store = await openStore(config, deps, meshKeys);
   try {
-    const vault = new Vault(meshKeys.secrets);
+    const cipher = new SecretCipher(meshKeys.secrets);
     if (config.consul !== undefined)
-      await requireSharedRoot(issuer.caSha256, { store, vault, clock });
+      await requireSharedRoot(issuer.caSha256, { store, cipher, clock });
     // A crash during a write can leave a copy of a key or token.
     for (const directory of [".", "ca"]) await removeDrafts(join(config.stateDir, directory));
     const operatorTokenFile = await ensureTokenFile(config.stateDir, {
@@ -219,7 +219,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       timers,
       log,
       isSilent: (host) => gossip?.isSilent(host) ?? false,
-      openSecret: ({ name, sealed }) => vault.open(name, sealed),
+      openSecret: ({ name, sealed }) => cipher.open(name, sealed),
       onEdgeReport: (host, report) => {
         series.beforeReport();
         edges.onReport(host, report, hub.latest?.facts ?? EMPTY_MESH_INDEX);
@@ -252,7 +252,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     });
     const auditLogs = new SignedLogs(config, {
       store,
-      vault,
+      cipher,
       clock,
       changeAccess: (compute) => mesh.changeAccess(compute),
     });
@@ -266,7 +266,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const admitPlugins = pluginAdmission(config, library);
     const mesh: Mesh = new Mesh(
       { settings },
-      { ...deps, store, catalog, hub, meshSessions, vault, admitPlugins },
+      { ...deps, store, catalog, hub, meshSessions, cipher, admitPlugins },
     );
     await mesh.open();
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
@@ -291,11 +291,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     );
     const userSessions = new SessionStore({
       store,
-      vault,
+      cipher,
       clock,
       changeAccess: (compute) => mesh.changeAccess(compute),
     });
-    const logins = new Logins({ sessions: userSessions, vault, clock, log });
+    const logins = new Logins({ sessions: userSessions, cipher, clock, log });
     const operators = new OperatorSessions({ store, userSessions, clock });
     const limits = new Limits(clock);
     const live = new LiveFeed({
@@ -307,7 +307,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       log,
     });
     store.onForeignWrite(() => live.recheckSessions());
-    const secrets = new SecretCodec(vault);
+    const secrets = new SecretCodec(cipher);
     const orders = new CertificateOrders({
       ...deps,
       store,
@@ -370,7 +370,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       certificateLog,
       userSessions,
       logins,
-      vault,
+      cipher,
       joins: new JoinBatches({
         ...deps,
         commit: (uses) => mesh.join(...uses),
@@ -425,7 +425,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         others,
         issuer,
         secrets,
-        vault,
+        cipher,
         reports,
         clock,
         changes,

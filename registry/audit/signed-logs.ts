@@ -11,7 +11,7 @@ import { signCheckpoint } from "../../agent/audit/checkpoint.ts";
 import type { AuditSource } from "../../agent/audit/cursor.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { err, ok } from "../../agent/base/result.ts";
-import type { Vault } from "../ca/vault.ts";
+import type { SecretCipher } from "../keys/secret-cipher.ts";
 import { readAuditPage } from "../store/audit/reader.ts";
 import { EMPTY_HEAD } from "../store/audit/segments.ts";
 import { type Store, StoreUnavailable } from "../store/store.ts";
@@ -20,7 +20,7 @@ const KEY_SECRET = "audit/signing-key";
 
 interface SignedLogsDeps extends Pick<Store, "changeAccess"> {
   readonly store: Pick<Store, "auditSegments" | "secret">;
-  readonly vault: Vault;
+  readonly cipher: SecretCipher;
   readonly clock: Clock;
 }
 
@@ -48,9 +48,9 @@ export class SignedLogs implements AuditSource {
   }
 
   async #keyPem(): Promise<string> {
-    const { store, vault } = this.#deps;
+    const { store, cipher } = this.#deps;
     if ((await store.secret(KEY_SECRET)) === undefined) await this.#createKey();
-    const pem = vault.open(KEY_SECRET, (await store.secret(KEY_SECRET))?.sealed ?? "");
+    const pem = cipher.open(KEY_SECRET, (await store.secret(KEY_SECRET))?.sealed ?? "");
     if (pem !== undefined) return pem;
     throw new StoreUnavailable(
       "the audit log's signing key cannot be decrypted",
@@ -59,9 +59,9 @@ export class SignedLogs implements AuditSource {
   }
 
   async #createKey(): Promise<void> {
-    const { vault, clock } = this.#deps;
+    const { cipher, clock } = this.#deps;
     const pem = generateKeyPairSync("ed25519").privateKey.export({ format: "pem", type: "pkcs8" });
-    const putSecrets = [{ name: KEY_SECRET, sealed: vault.seal(KEY_SECRET, String(pem)) }];
+    const putSecrets = [{ name: KEY_SECRET, sealed: cipher.seal(KEY_SECRET, String(pem)) }];
     const rest = { putOperators: [], removeOperators: [], removeTokens: [], actions: [] };
     await this.#deps.changeAccess(({ secrets }) =>
       secrets.some(({ name }) => name === KEY_SECRET)

@@ -14,7 +14,7 @@ import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limit
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { makeSecret } from "../ca/secrets.ts";
-import type { Vault } from "../ca/vault.ts";
+import type { SecretCipher } from "../keys/secret-cipher.ts";
 import type { CodeChecks, ProviderClient, VerifiedLogin } from "./provider-client.ts";
 import type { Provider, SessionStore } from "./session-store.ts";
 
@@ -43,7 +43,7 @@ interface Handle {
 
 interface LoginsDeps {
   readonly sessions: SessionStore;
-  readonly vault: Vault;
+  readonly cipher: SecretCipher;
   readonly clock: Clock;
   readonly log: Log;
 }
@@ -90,7 +90,7 @@ export class Logins {
       });
     const untilMs = this.#deps.clock.wallMs() + LOGIN_LIFETIME_MS;
     const sealed = (flow: Handle["flow"]): string =>
-      this.#deps.vault.seal(
+      this.#deps.cipher.seal(
         HANDLE,
         JSON.stringify({ issuer: provider.issuer, isPage, untilMs, flow } satisfies Handle),
       );
@@ -122,10 +122,10 @@ export class Logins {
     isPage: boolean,
     from = "loopback",
   ): Promise<Result<FinishResponse, LoginFailure>> {
-    const { sessions, vault, clock } = this.#deps;
+    const { sessions, cipher, clock } = this.#deps;
     const provider = await sessions.provider();
     if (provider === undefined) return err(NO_PROVIDER);
-    const handle = JSON.parse(vault.open(HANDLE, text) ?? "null") as Handle | null;
+    const handle = JSON.parse(cipher.open(HANDLE, text) ?? "null") as Handle | null;
     if (handle?.issuer !== provider.issuer || handle.isPage !== isPage) return err(STALE);
     if (clock.wallMs() >= handle.untilMs) return err(STALE);
     const { flow } = handle;

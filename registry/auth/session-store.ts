@@ -6,7 +6,7 @@ import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
-import type { Vault } from "../ca/vault.ts";
+import type { SecretCipher } from "../keys/secret-cipher.ts";
 import { AUDIT_PREFIX } from "../store/audit-classes.ts";
 import type { AccessChange, SealedSecret, Store } from "../store/store.ts";
 import { boundRoles, type OidcUser } from "./oidc-user.ts";
@@ -36,7 +36,7 @@ export type SessionRefusal = "unknown" | "session_over" | "unbound";
 
 export interface SessionStoreDeps extends Pick<Store, "changeAccess"> {
   readonly store: Pick<Store, "secret">;
-  readonly vault: Vault;
+  readonly cipher: SecretCipher;
   readonly clock: Clock;
 }
 
@@ -140,12 +140,12 @@ export class SessionStore {
   }
 
   #seal(name: string, value: Provider | Session): SealedSecret {
-    return { name, sealed: this.#deps.vault.seal(name, JSON.stringify(value)) };
+    return { name, sealed: this.#deps.cipher.seal(name, JSON.stringify(value)) };
   }
 
   /** The seal proves that a server of this mesh wrote the value under this name. */
   #open<T extends Provider | Session>(secret: SealedSecret | undefined): T | undefined {
-    const text = secret && this.#deps.vault.open(secret.name, secret.sealed);
+    const text = secret && this.#deps.cipher.open(secret.name, secret.sealed);
     return text === undefined ? undefined : (JSON.parse(text) as T);
   }
 }

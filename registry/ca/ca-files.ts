@@ -10,8 +10,8 @@ import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { readStateFile } from "../../agent/io/read-state-file.ts";
 import type { StateFiles } from "../../agent/io/state-files.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
+import { MESH_SECRET_FILE } from "../keys/mesh-secret.ts";
 import type { Intermediate } from "./ca-chain.ts";
-import { MESH_SECRET_FILE } from "./mesh-secret.ts";
 
 export interface Root {
   readonly certificatePem: string;

@@ -120,7 +120,7 @@ export interface MeshDeps extends PluginDeps {
   /** Absent: hosts' reports are committed without pauses. */
   readonly timers?: Timers;
   /** Absent: changes cannot be undone. */
-  readonly vault?: Sealing;
+  readonly cipher?: Sealing;
   readonly log: Log;
 }
 
@@ -447,9 +447,9 @@ export class Mesh {
   }
 
   #sealedEdits(state: MeshState, { put, remove }: Change, atMs: number): string | undefined {
-    const { vault } = this.#deps;
-    if (vault === undefined || put.length + remove.length === 0) return undefined;
-    return sealEdits(editsOf(state, put, remove), { version: state.version + 1, atMs }, vault);
+    const { cipher } = this.#deps;
+    if (cipher === undefined || put.length + remove.length === 0) return undefined;
+    return sealEdits(editsOf(state, put, remove), { version: state.version + 1, atMs }, cipher);
   }
 
   /**

@@ -21,7 +21,7 @@ const SEALED_CHARS_MAX = 64_000;
  */
 export const OWN_SECRETS_MS = 3_600_000;
 
-/** See registry/ca/vault.ts. */
+/** See registry/keys/secret-cipher.ts. */
 export interface Sealing {
   seal(name: string, text: string): string;
   open(name: string, sealed: string): string | undefined;
@@ -61,13 +61,13 @@ function writtenJson(document: ResourceDocument | undefined): string {
  * Builds Commit.sealedEdits. Undefined: there are no edits, or they are too large. A Rollout's
  * status change is not an edit.
  */
-export function sealEdits(edits: readonly Edit[], at: Moment, vault: Sealing): string | undefined {
+export function sealEdits(edits: readonly Edit[], at: Moment, cipher: Sealing): string | undefined {
   const pairs = edits
     .filter(({ before, after }) => writtenJson(before) !== writtenJson(after))
     .map(({ before = null, after = null }): Pair => [before, after]);
   const json = JSON.stringify(pairs);
   if (pairs.length === 0 || json.length > JSON_CHARS_MAX) return undefined;
-  const sealed = vault.seal(nameOf(at), deflateRawSync(json).toString("base64"));
+  const sealed = cipher.seal(nameOf(at), deflateRawSync(json).toString("base64"));
   return sealed.length > SEALED_CHARS_MAX ? undefined : sealed;
 }
 
@@ -79,16 +79,16 @@ export async function readChange(
   version: number,
   {
     store,
-    vault,
-  }: { readonly store: Pick<Store, "auditAfter" | "sealedEdits">; readonly vault: Sealing },
+    cipher,
+  }: { readonly store: Pick<Store, "auditAfter" | "sealedEdits">; readonly cipher: Sealing },
 ): Promise<RecordedChange | undefined> {
   const records = await store.auditAfter(version - 1, 1, { hasChanges: true });
   const [first] = records;
   if (first?.version !== version) return undefined;
   const atMs = Date.parse(first.time);
   const sealed = await store.sealedEdits(version);
-  const packed = sealed && vault.open(nameOf({ version, atMs }), sealed);
-  // The vault has authenticated the text, so it has the shape that sealEdits() wrote.
+  const packed = sealed && cipher.open(nameOf({ version, atMs }), sealed);
+  // The cipher has authenticated the text, so it has the shape that sealEdits() wrote.
   const pairs: Pair[] = packed
     ? JSON.parse(inflateRawSync(Buffer.from(packed, "base64")).toString())
     : [];

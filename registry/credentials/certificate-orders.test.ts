@@ -6,7 +6,7 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ok } from "../../agent/base/result.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { type TestCa, testCa, testLeaf } from "../../test/support/security/test-pki.ts";
-import { Vault } from "../ca/vault.ts";
+import { SecretCipher } from "../keys/secret-cipher.ts";
 import { challengeOf, orderOf, secretOf } from "../model/gateway-secrets.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 import type { AccessChange } from "../store/store.ts";
@@ -17,7 +17,7 @@ import { SecretCodec, type StoredCredential } from "./stored-secrets.ts";
 
 const DAY = 86_400_000;
 const SERVER = { directory: "https://acme.test/dir" };
-const secretCodec = new SecretCodec(new Vault(new Uint8Array(32).fill(1)));
+const secretCodec = new SecretCodec(new SecretCipher(new Uint8Array(32).fill(1)));
 
 /** The wall clock starts at the real time, because the certificates are real. */
 class Clock extends VirtualClock {

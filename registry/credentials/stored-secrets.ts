@@ -3,7 +3,7 @@ import { createHash, X509Certificate } from "node:crypto";
 import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
 import type { CredentialView } from "../../agent/api/session/credentials.ts";
 import { EXPIRES_SOON_MS } from "../../agent/api/session/credentials.ts";
-import type { Vault } from "../ca/vault.ts";
+import type { SecretCipher } from "../keys/secret-cipher.ts";
 import { credentialsByHost, orderOf, secretOf } from "../model/gateway-secrets.ts";
 import type { MeshState, SealedSecret } from "../store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
@@ -30,17 +30,17 @@ interface CaExpiry {
 }
 
 export class SecretCodec {
-  readonly #vault: Vault;
+  readonly #cipher: SecretCipher;
   /** Cache keyed by the start of the sealed text, which is a random nonce. */
   #caExpiries = new Map<string, CaExpiry | undefined>();
 
-  constructor(vault: Vault) {
-    this.#vault = vault;
+  constructor(cipher: SecretCipher) {
+    this.#cipher = cipher;
   }
 
   seal(name: string, value: StoredCredential | Order | Account | string): SealedSecret {
     const text = typeof value === "string" ? value : JSON.stringify(value);
-    return { name, sealed: this.#vault.seal(name, text) };
+    return { name, sealed: this.#cipher.seal(name, text) };
   }
 
   /**
@@ -52,7 +52,7 @@ export class SecretCodec {
     name: string,
   ): T | undefined {
     const found = secrets.find((one) => one.name === name);
-    const text = found && this.#vault.open(name, found.sealed);
+    const text = found && this.#cipher.open(name, found.sealed);
     return text === undefined ? undefined : (JSON.parse(text) as T);
   }
 

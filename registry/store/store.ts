@@ -205,7 +205,7 @@ export interface Allocation {
 /** A store retains the resources of this many changes for `meshctl undo`, at up to 64 KB each. */
 export const UNDO_CHANGES_MAX = 1_000;
 
-/** An encrypted secret, such as a gateway's key. The store cannot read it: see ca/vault.ts. */
+/** An encrypted secret, such as a gateway's key. The store cannot read it: see keys/secret-cipher.ts. */
 export interface SealedSecret {
   readonly name: string;
   readonly sealed: string;

@@ -16,7 +16,7 @@ import { verifyChain } from "../../../agent/pki/verify-chain.ts";
 import { caWarningsOf } from "../../../registry/ca/ca-expiry.ts";
 import { CaFiles } from "../../../registry/ca/ca-files.ts";
 import { Issuer } from "../../../registry/ca/issuer.ts";
-import { openMeshKeys } from "../../../registry/ca/mesh-secret.ts";
+import { openMeshKeys } from "../../../registry/keys/mesh-secret.ts";
 import { openCa } from "../../../registry/main.ts";
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
 import { type OpensslCaOptions, opensslCa } from "../../../test/support/security/openssl-ca.ts";

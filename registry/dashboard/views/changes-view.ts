@@ -37,7 +37,7 @@ const DIFF_LINE_CHARS_MAX = 1_000;
 
 export interface ChangesDeps {
   readonly store: Store;
-  readonly vault: Sealing;
+  readonly cipher: Sealing;
   readonly changes: ChangeIndex;
   readonly clock: Clock;
 }

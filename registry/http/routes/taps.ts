@@ -19,10 +19,10 @@ import type { Clock } from "../../../agent/base/clock.ts";
 import { LINE_BYTES_MAX } from "../../../agent/base/format/logged-call.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 import { hashOfSecret } from "../../ca/secrets.ts";
-import type { Vault } from "../../ca/vault.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import { meshDirectory } from "../../diagnose/explain-mesh.ts";
 import { planTap, type TapPlan } from "../../diagnose/tap-plan.ts";
+import type { SecretCipher } from "../../keys/secret-cipher.ts";
 import type { Hub } from "../../push/hub.ts";
 import { charsOf, parseRecord } from "../../push/tap-message.ts";
 import { AUDIT_PREFIX } from "../../store/audit-classes.ts";
@@ -33,7 +33,7 @@ import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
 export interface TapRoutesDeps {
   readonly hub: Hub;
   readonly mesh: Mesh;
-  readonly vault: Vault;
+  readonly cipher: SecretCipher;
   readonly limits: Limits;
   readonly clock: Clock;
   /** The URLs of each other server. */
@@ -80,7 +80,7 @@ interface Ticket {
 const sealOf = (c: Context<OperatorEnv>): string => `tap of ${c.get("operator")}`;
 
 export function tapRoutes(deps: TapRoutesDeps) {
-  const { hub, mesh, vault, limits, clock, otherServers } = deps;
+  const { hub, mesh, cipher, limits, clock, otherServers } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/taps", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, startBody);
@@ -95,14 +95,14 @@ export function tapRoutes(deps: TapRoutesDeps) {
       const change = { putOperators: [], removeOperators: [], removeTokens: [], user, atMs };
       await mesh.changeAccess(() => ok({ ...change, actions: [auditLine(target, request)] }));
       const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
-      const response = { ticket: vault.seal(sealOf(c), ticket), target, side };
+      const response = { ticket: cipher.seal(sealOf(c), ticket), target, side };
       const warnings = plan.value.warnings();
       return c.json({ ...response, warnings, servers: otherServers() } satisfies TapResponse);
     })
     .post("/v1/taps/calls", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, pollBody);
       if (!body.ok) return body.error;
-      const opened = vault.open(sealOf(c), body.value.ticket);
+      const opened = cipher.open(sealOf(c), body.value.ticket);
       const ticket = opened === undefined ? undefined : (JSON.parse(opened) as Ticket);
       if (ticket === undefined || ticket.untilMs <= clock.wallMs())
         return refuse(c, 409, "tap_expired", "this ticket has expired, or is another operator's", {

@@ -14,7 +14,7 @@ const RESTORE_HINT = "restore it from your backup, or copy it from another serve
 export interface MeshKeys {
   /** Authenticates the state in Consul, which others can write to. */
   readonly store: Uint8Array;
-  /** Encrypts stored secrets (vault.ts). */
+  /** Encrypts stored secrets (secret-cipher.ts). */
   readonly secrets: Uint8Array;
   /** Authenticates the store positions that agents hand back. */
   readonly receipts: Uint8Array;

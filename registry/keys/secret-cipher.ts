@@ -6,7 +6,7 @@ const CIPHER = "aes-256-gcm";
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 
-export class Vault {
+export class SecretCipher {
   readonly #key: Uint8Array;
 
   /** `key`: 32 bytes, the same for all servers of a mesh. */
