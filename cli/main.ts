@@ -11,6 +11,7 @@ const PROGRAMS: Programs = {
   agent: async (options) => (await import("../agent/main.ts")).runAgent(options),
   server: async (options) => (await import("../registry/main.ts")).runServer(options),
   checkServer: async (options) => (await import("../registry/main.ts")).loadServerConfig(options),
+  rotateSecret: async (options) => (await import("../registry/main.ts")).rotateSecret(options),
   migrate: async (options) => (await import("../registry/main.ts")).migrateServer(options),
   ca: async (options) => (await import("../registry/main.ts")).openCa(options),
   join: async (token, stateDir, choice) => {

@@ -8,13 +8,14 @@ import { SERVER_GOSSIP_PORT } from "../agent/api/session/gossip.ts";
 import { SERVER_PORT } from "../agent/api/session/session.ts";
 import { LineLog, type LogLevel } from "../agent/base/log.ts";
 import { SystemdStatus } from "../agent/control/admin/systemd-status.ts";
+import { switchToOwnerOf } from "../agent/io/directory-owner.ts";
 import { hostAddresses } from "../agent/os/host/host-facts.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
 import { isHost, ServerNames, splitAdvertised } from "./http/server-names.ts";
-import { openMeshKeys } from "./keys/mesh-secret.ts";
-import { type RegistryConfig, startRegistry } from "./registry.ts";
+import { MESH_SECRET_FILE, openMeshKeys } from "./keys/mesh-secret.ts";
+import { type RegistryConfig, type RegistryDeps, startRegistry } from "./registry.ts";
 import type { MigrationSummary } from "./store/migrate.ts";
 
 export interface ServerOptions {
@@ -136,13 +137,27 @@ export async function migrateServer(options: ServerOptions): Promise<MigrationSu
   const { migrateToConsul, requireEmbeddedStore } = await import("./store/migrate.ts");
   const { stateDir } = options;
   requireEmbeddedStore(stateDir);
-  const clock = systemClock();
-  const nowMs = (): number => clock.wallMs();
-  const write = (line: string): void => void process.stderr.write(line);
   return migrateToConsul(
     { ...consulOf(options), stateDir, epoch: 0, sealKey: openMeshKeys(stateDir).store },
-    { clock, timers: systemTimers(), log: new LineLog("warn", { write, wallMs: nowMs }) },
+    commandDeps(),
   );
+}
+
+/** Replaces the mesh secret, and resolves with its file. No server may run meanwhile. */
+export async function rotateSecret(options: ServerOptions): Promise<string> {
+  const { rotateMeshSecret } = await import("./maintenance/rotate-secret.ts");
+  const stateDir = resolve(options.stateDir);
+  const consul = options.registry === "consul" ? consulOf(options) : undefined;
+  const restoreIds = switchToOwnerOf(stateDir);
+  await rotateMeshSecret({ stateDir, consul }, commandDeps()).finally(restoreIds);
+  return resolve(stateDir, MESH_SECRET_FILE);
+}
+
+function commandDeps(): RegistryDeps {
+  const clock = systemClock();
+  const write = (line: string): void => void process.stderr.write(line);
+  const log = new LineLog("warn", { write, wallMs: () => clock.wallMs() });
+  return { clock, timers: systemTimers(), log };
 }
 
 /** The commands of `meshctl ca`, for the server that runs with these options. */

@@ -92,6 +92,8 @@ export interface Programs {
   server(options: ServerOptions): Promise<number>;
   /** Rejects when the server would not start with these options. */
   checkServer(options: ServerOptions): Promise<unknown>;
+  /** Replaces the mesh secret, and resolves with its file. */
+  rotateSecret(options: ServerOptions): Promise<string>;
   /** Moves the mesh's state from the embedded store to Consul. */
   migrate(options: ServerOptions): Promise<MigrationResult>;
   ca(options: ServerOptions): Promise<CaCommands>;

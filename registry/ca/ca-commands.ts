@@ -1,8 +1,9 @@
 // Implements `meshctl ca` on a server's state directory. A running server reloads the files: see
 // Issuer.renew(). Each method validates before it writes, and throws an error for the operator.
-import { existsSync, lstatSync, mkdirSync, realpathSync, statSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, realpathSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { flushSync } from "../../agent/io/atomic-file.ts";
+import { switchToOwnerOf } from "../../agent/io/directory-owner.ts";
 import { createCaCsr, createIntermediate } from "../../agent/pki/x509.ts";
 import { CaChain, subjectOf } from "./ca-chain.ts";
 import { caWarningsOf, expiriesOf, isBuiltIn } from "./ca-expiry.ts";
@@ -136,29 +137,13 @@ export class CaCommands {
     mkdirSync(dirname(this.#config.stateDir), { recursive: true, mode: 0o755 });
   }
 
-  /**
-   * Root accesses the state directory as its owner. The server can then read new files, and a
-   * symlink that it planted gains no privilege. `use` must access the files synchronously.
-   */
+  /** `use` must access the files synchronously. */
   #withFiles<T>(use: (files: CaFiles) => T): T {
-    const { stateDir } = this.#config;
-    const files = new CaFiles(stateDir);
-    const entry = lstatSync(stateDir, { throwIfNoEntry: false });
-    if (entry === undefined || process.geteuid?.() !== 0) return use(files);
-    const owner = entry.uid === 0 ? statSync(stateDir) : entry;
-    if (owner.uid === 0) return use(files);
-    if (process.setgroups === undefined)
-      throw new Error(`Deno cannot drop root's groups: run this as the owner of ${stateDir}`);
-    const [gid, groups] = [process.getegid?.() ?? 0, process.getgroups?.() ?? []];
+    const restoreIds = switchToOwnerOf(this.#config.stateDir);
     try {
-      process.setgroups([]);
-      process.setegid?.(owner.gid);
-      process.seteuid?.(owner.uid);
-      return use(files);
+      return use(new CaFiles(this.#config.stateDir));
     } finally {
-      process.seteuid?.(0);
-      process.setegid?.(gid);
-      process.setgroups(groups);
+      restoreIds();
     }
   }
 }

@@ -71,6 +71,25 @@ export function sealEdits(edits: readonly Edit[], at: Moment, cipher: Sealing): 
   return sealed.length > SEALED_CHARS_MAX ? undefined : sealed;
 }
 
+/** Encrypts the edits of `previous` with `next`. Rejects if the store is unavailable. */
+export async function reencryptEdits(
+  store: Store,
+  previous: Sealing,
+  next: Sealing,
+): Promise<void> {
+  const times = new Map<number, Set<string>>();
+  for (const { version, time } of await store.audit(Infinity))
+    times.set(version, (times.get(version) ?? new Set<string>()).add(time));
+  await store.rewriteSealedEdits((version, sealed) => {
+    for (const time of times.get(version) ?? []) {
+      const name = nameOf({ version, atMs: Date.parse(time) });
+      const text = previous.open(name, sealed);
+      if (text !== undefined) return next.seal(name, text);
+    }
+    return sealed;
+  });
+}
+
 /**
  * Reads a recorded change. Undefined: the audit log has no such version. Rejects if the store is
  * unavailable.

@@ -17,7 +17,13 @@ import {
 import { numberOf, type PartName, padded } from "./consul-pages.ts";
 import { type ConsulParts, forEachConcurrently } from "./consul-parts.ts";
 import type { Sealer } from "./seal.ts";
-import { type Position, type Store, StoreUnavailable, UNDO_CHANGES_MAX } from "./store.ts";
+import {
+  type EditsRewrite,
+  type Position,
+  type Store,
+  StoreUnavailable,
+  UNDO_CHANGES_MAX,
+} from "./store.ts";
 
 /** An inline segment must fit into one transaction with the undo data and the mesh's head. */
 const INLINE_CHARS_MAX = 65_536;
@@ -89,6 +95,16 @@ export class ConsulAudit implements AuditSegments {
     const key = this.#undoPrefix + padded(version);
     const { value } = await this.#deps.consul.getKey(key);
     return value === undefined ? undefined : this.#deps.sealer.open(key, value.value);
+  }
+
+  /** See Store.rewriteSealedEdits(). */
+  async rewriteSealedEdits(rewrite: EditsRewrite): Promise<void> {
+    const { consul } = this.#deps;
+    await forEachConcurrently(await consul.keysBelow(this.#undoPrefix), async (key) => {
+      const version = Number(key.slice(this.#undoPrefix.length));
+      const edits = await this.sealedEdits(version);
+      if (edits !== undefined) await consul.transact([this.#set(key, rewrite(version, edits))]);
+    });
   }
 
   /** Copies another store's logs unchanged, so that earlier checkpoints stay valid. */

@@ -29,7 +29,7 @@ import { ConsulParts, forEachConcurrently } from "./consul-parts.ts";
 import { type MeshTables, tablesOf } from "./consul-tables.ts";
 import { isBefore, laterOf, StoreRolledBack } from "./rollback.ts";
 import { Sealer } from "./seal.ts";
-import { type Position, StoreUnavailable } from "./store.ts";
+import { type EditsRewrite, type Position, StoreUnavailable } from "./store.ts";
 
 /** The KV prefix of all data of one mesh. */
 export const PREFIX_DEFAULT = "ironmesh";
@@ -175,6 +175,10 @@ export class ConsulState {
 
   sealedEdits(version: number): Promise<string | undefined> {
     return withStoreErrors(this.#audit.sealedEdits(version), UNREADABLE_AUDIT);
+  }
+
+  rewriteSealedEdits(rewrite: EditsRewrite): Promise<void> {
+    return withStoreErrors(this.#audit.rewriteSealedEdits(rewrite), "the undo data is not updated");
   }
 
   onForeignWrite(listener: () => void): () => void {
@@ -418,7 +422,7 @@ export class ConsulState {
     if (head !== undefined) return head;
     throw new StoreUnavailable(
       text === undefined
-        ? `the data in Consul at ${this.#deps.consul.url} under ${this.#headKey} is not sealed by this mesh's servers: it belongs to another mesh, or was tampered with`
+        ? `the data in Consul at ${this.#deps.consul.url} under ${this.#headKey} is not sealed by this mesh's servers: it belongs to another mesh, has another mesh secret, or was tampered with`
         : `the data in Consul at ${this.#deps.consul.url} under ${this.#headKey} has an unknown format: a newer meshctl wrote it`,
       text === undefined
         ? "copy STATE_DIR/ca from a server of that mesh into this one's state directory, or restore Consul's data"

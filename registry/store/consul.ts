@@ -21,6 +21,7 @@ import type {
   Access,
   AccessChange,
   Commit,
+  EditsRewrite,
   ExchangeTopic,
   HostRecord,
   JoinVerdict,
@@ -205,6 +206,10 @@ export class ConsulStore implements Store {
 
   sealedEdits(version: number): Promise<string | undefined> {
     return this.#state.sealedEdits(version);
+  }
+
+  rewriteSealedEdits(rewrite: EditsRewrite): Promise<void> {
+    return this.#state.rewriteSealedEdits(rewrite);
   }
 
   onForeignWrite(listener: () => void): () => void {

@@ -43,6 +43,7 @@ import type {
 } from "./store.ts";
 import {
   DEAD_TOKEN_RETENTION_MS,
+  type EditsRewrite,
   hostOfUse,
   keyOf,
   keyText,
@@ -384,6 +385,13 @@ export class SqliteStore implements Store {
   sealedEdits(version: number): Promise<string | undefined> {
     const sql = "select sealed from undo_edits where version = ?";
     return Promise.resolve(this.#one<{ sealed: string }>(sql, version)?.sealed);
+  }
+
+  async rewriteSealedEdits(rewrite: EditsRewrite): Promise<void> {
+    const rows = this.#all<{ version: number; sealed: string }>("select * from undo_edits");
+    this.#transaction(() => {
+      for (const { version, sealed } of rows) this.#saveEdits(rewrite(version, sealed), version);
+    });
   }
 
   /** Only one process has the file open, so there is no other writer. */

@@ -254,6 +254,8 @@ export interface Commit extends DiscoveredChange {
   readonly sealedEdits?: string | undefined;
 }
 
+export type EditsRewrite = (version: number, sealedEdits: string) => string;
+
 export interface TokenUse {
   readonly secretSha256: string;
   /** The host that presents the token. It must match the token's host. */
@@ -361,6 +363,8 @@ export interface Store {
    * have displaced it.
    */
   sealedEdits(version: number): Promise<string | undefined>;
+  /** Replaces each retained Commit.sealedEdits. After a rejection, some may be replaced. */
+  rewriteSealedEdits(rewrite: EditsRewrite): Promise<void>;
   /**
    * Calls `listener` after another server's write is visible in state(). Returns a function that
    * unsubscribes.

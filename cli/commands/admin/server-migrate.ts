@@ -3,23 +3,18 @@ import { existsSync } from "node:fs";
 import type { Command } from "commander";
 import type { AddCommand } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
+import type { Programs } from "../../options/programs.ts";
 import { addServerOptions, serverOptionsOf, typedLines } from "../../options/server-options.ts";
 import { SERVER_CONFIG, SERVER_UNIT } from "../../service/unit-files.ts";
 
 export const addServerMigrate: AddCommand = (server, { programs, terminal }) => {
-  const command = addServerOptions(server.command("migrate"))
+  const command = addStoppedServerOptions(server.command("migrate"))
     .summary("move the mesh's state from the embedded store to Consul")
     .description(
       "Copies resources, hosts, operators, tokens and the audit log to Consul atomically. Stop the server first, and pass the options that it will run with. Tokens and certificates stay valid.",
     )
-    .option(
-      "--config <file>",
-      `read options from this file (default: ${SERVER_CONFIG}, if no options are given)`,
-    )
     .action(async (_, own: Command) => {
-      if (typedLines(own).length === 0 && existsSync(SERVER_CONFIG))
-        own.setOptionValueWithSource("config", SERVER_CONFIG, "cli");
-      const options = await serverOptionsOf(own, programs);
+      const options = await stoppedServerOptionsOf(own, programs);
       const { version, resources, hosts } = await programs.migrate(options);
       terminal.out(
         `moved to Consul: version ${version} with ${resources} resources and ${hosts} hosts`,
@@ -34,3 +29,16 @@ export const addServerMigrate: AddCommand = (server, { programs, terminal }) => 
     "meshctl server migrate --registry consul --consul-address https://consul:8501 --consul-token-file /etc/ironmesh/consul-token",
   );
 };
+
+/** Adds the options of a command that opens the store of a stopped server. */
+export const addStoppedServerOptions = (command: Command): Command =>
+  addServerOptions(command).option(
+    "--config <file>",
+    `read options from this file (default: ${SERVER_CONFIG}, if no options are given)`,
+  );
+
+export function stoppedServerOptionsOf(own: Command, programs: Programs) {
+  if (typedLines(own).length === 0 && existsSync(SERVER_CONFIG))
+    own.setOptionValueWithSource("config", SERVER_CONFIG, "cli");
+  return serverOptionsOf(own, programs);
+}

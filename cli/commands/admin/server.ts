@@ -5,6 +5,7 @@ import { examples } from "../../help/help.ts";
 import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
 import { addServerInstall } from "./server-install.ts";
 import { addServerMigrate } from "./server-migrate.ts";
+import { addServerRotateSecret } from "./server-rotate-secret.ts";
 
 export const addServer: AddCommand = (program, cli) => {
   const { programs, setExitCode, terminal } = cli;
@@ -38,4 +39,5 @@ export const addServer: AddCommand = (program, cli) => {
   );
   addServerInstall(command, cli);
   addServerMigrate(command, cli);
+  addServerRotateSecret(command, cli);
 };

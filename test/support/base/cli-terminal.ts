@@ -16,6 +16,7 @@ const NO_PROGRAMS: Programs = {
   server: unexpected,
   checkServer: async (options) =>
     (await import("../../../registry/main.ts")).loadServerConfig(options),
+  rotateSecret: unexpected,
   migrate: unexpected,
   ca: async (options) => (await import("../../../registry/main.ts")).openCa(options),
   join: unexpected,

@@ -1,0 +1,22 @@
+// Implements `meshctl server rotate-secret`: replaces the secret that a mesh's servers share.
+import type { Command } from "commander";
+import type { AddCommand } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
+import { SERVER_UNIT } from "../../service/unit-files.ts";
+import { addStoppedServerOptions, stoppedServerOptionsOf } from "./server-migrate.ts";
+
+export const addServerRotateSecret: AddCommand = (server, { programs, terminal }) => {
+  const command = addStoppedServerOptions(server.command("rotate-secret"))
+    .summary("replace the mesh secret")
+    .description(
+      "Creates a new mesh secret, and encrypts and authenticates the store with it. Stop all config servers first, and run this on one of them. If it is interrupted, repeat it there.",
+    )
+    .action(async (_, own: Command) => {
+      const options = await stoppedServerOptionsOf(own, programs);
+      const file = await programs.rotateSecret(options);
+      terminal.out(`wrote a new mesh secret to ${file}`);
+      const copy = options.registry === "consul" ? "copy that file to each other server, " : "";
+      terminal.err(`next: ${copy}run \`systemctl start ${SERVER_UNIT}\`, and take a new backup`);
+    });
+  examples(command, "meshctl server rotate-secret");
+};
