@@ -2,11 +2,11 @@
 // written atomically. Certificates and their key share one file, so they always match. A read
 // returns undefined if the file does not exist, and throws if it is damaged.
 
-import { existsSync, mkdirSync, rmSync } from "node:fs";
+import { existsSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
 import { codeOf } from "../../agent/base/errors.ts";
-import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import { flushSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { readStateFile } from "../../agent/io/read-state-file.ts";
 import type { StateFiles } from "../../agent/io/state-files.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
@@ -19,12 +19,24 @@ export interface Root {
   readonly keyPem?: string | undefined;
 }
 
+/** A root and an intermediate under it. */
+export interface Ca {
+  readonly root: Root;
+  readonly intermediate: Intermediate;
+}
+
 const ROOT = "ca/root.pem";
 const INTERMEDIATE = "ca/intermediate.pem";
 const CSR_KEY = "ca/csr-key.pem";
 const TRUST_DOMAIN = "ca/trust-domain";
 const CERTIFICATE = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----\n?/g;
 const KEY = /-----BEGIN PRIVATE KEY-----[^-]+-----END PRIVATE KEY-----\n?/;
+
+const textOf = ({
+  certificatePem,
+  issuers = [],
+  keyPem = "",
+}: Root & Pick<Intermediate, "issuers">): string => [certificatePem, ...issuers, keyPem].join("");
 
 class DamagedFileError extends Error {}
 
@@ -81,10 +93,28 @@ export class CaFiles {
   }
 
   /** Without `files`, the write is synchronous. */
-  async writeIntermediate({ certificatePem, issuers = [], keyPem }: Intermediate): Promise<void> {
-    const text = [certificatePem, ...issuers, keyPem].join("");
+  async writeIntermediate(intermediate: Intermediate): Promise<void> {
+    const text = textOf(intermediate);
     if (this.#files === undefined) this.#write(INTERMEDIATE, text);
     else await this.#files.store(INTERMEDIATE, text);
+  }
+
+  /** Replaces both files or neither. The second draft commits: see finishReplacement(). */
+  async replace({ root, intermediate }: Ca): Promise<void> {
+    this.#write(`${ROOT}.next`, textOf(root));
+    this.#write(`${INTERMEDIATE}.next`, textOf(intermediate));
+    this.finishReplacement();
+    await this.writeIntermediate(intermediate); // supersedes a write that waits for the disk
+    if (this.readCsrKey() === intermediate.keyPem) this.removeCsrKey();
+  }
+
+  /** Completes a replace() that a crash has interrupted. */
+  finishReplacement(): void {
+    if (!existsSync(join(this.#stateDir, `${INTERMEDIATE}.next`))) return;
+    for (const path of [ROOT, INTERMEDIATE].map((name) => join(this.#stateDir, name))) {
+      if (existsSync(`${path}.next`)) renameSync(`${path}.next`, path);
+      flushSync(join(this.#stateDir, "ca"));
+    }
   }
 
   /** The key of `meshctl ca csr`, until its certificate is imported. */

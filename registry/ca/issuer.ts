@@ -5,10 +5,12 @@
 
 import { X509Certificate } from "node:crypto";
 import { hostIdentity, parseSpiffeId, serverIdentity } from "../../agent/api/schema/spiffe.ts";
-import { METRICS_SERVER_NAME } from "../../agent/api/session/session.ts";
+import { METRICS_SERVER_NAME, type SignedManifest } from "../../agent/api/session/session.ts";
 import { BACKDATE_MS } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import { Serial } from "../../agent/base/serial.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
+import { openSigningKey, signText } from "../../agent/pki/signature.ts";
 import {
   type CsrRefusal,
   createCsr,
@@ -19,7 +21,7 @@ import {
 } from "../../agent/pki/x509.ts";
 import { type AltNames, CaChain, type Intermediate } from "./ca-chain.ts";
 import { type CaExpiry, expiriesOf } from "./ca-expiry.ts";
-import type { CaFiles, Root } from "./ca-files.ts";
+import type { Ca, CaFiles, Root } from "./ca-files.ts";
 import { serialFor } from "./membership-serial.ts";
 
 const DAY_MS = 86_400_000;
@@ -57,6 +59,7 @@ export interface Issued {
 
 export interface ServerCredentials extends Issued {
   readonly keyPem: string;
+  readonly rootPem: string;
 }
 
 export type IssueRefusal = CsrRefusal | "identity_not_granted";
@@ -73,6 +76,16 @@ export interface IssuerDeps {
   readonly onRequest?: (refusal: IssueRefusal | undefined) => void;
 }
 
+/** The part of a root rotation that concerns the issuer (ADR 125). */
+export interface IssuerRoots {
+  /** Replaces the server's CA, also on disk, unless it has the same root. */
+  readonly current?: Ca | undefined;
+  /** A second trusted CA, which the issuer holds only in memory. */
+  readonly next?: Ca | undefined;
+  /** `next` signs for hosts and workloads. The server's own certificate stays under the current root. */
+  readonly isNextIssuing: boolean;
+}
+
 export class Issuer {
   readonly trustDomain: string;
   readonly leafLifetimeMs: number;
@@ -81,6 +94,12 @@ export class Issuer {
   readonly #onRequest: IssuerDeps["onRequest"];
   #chain: CaChain;
   #hasRootKey: boolean;
+  #next: CaChain | undefined;
+  #isNextIssuing = false;
+  /** The CA in use, until renew() has written it. */
+  #unstored: Ca | undefined;
+  readonly #changes = new Serial();
+  readonly #listeners: (() => void)[] = [];
 
   private constructor(chain: CaChain, hasRootKey: boolean, deps: IssuerDeps) {
     this.trustDomain = chain.trustDomain;
@@ -106,6 +125,7 @@ export class Issuer {
     const { files } = deps;
     const nowMs = deps.nowMs();
     if (files.readTrustDomain(trustDomain) === undefined) files.writeTrustDomain(trustDomain);
+    files.finishReplacement();
     let root = files.readRoot();
     if (root === undefined) {
       if (files.hasHadRoot)
@@ -132,9 +152,59 @@ export class Issuer {
     return new Issuer(chain, root.keyPem !== undefined, deps);
   }
 
-  /** PEM roots that agents and operators trust. */
+  /** PEM roots that agents and operators trust: the current one, and during a rotation the next. */
   get trustBundle(): readonly string[] {
-    return [this.#chain.rootPem];
+    return [this.rootPem, ...(this.#next === undefined ? [] : [this.#next.rootPem])];
+  }
+
+  /** The current root, as in ca/root.pem. */
+  get rootPem(): string {
+    return this.#chain.rootPem;
+  }
+
+  get hasRootKey(): boolean {
+    return this.#hasRootKey;
+  }
+
+  /** The root of new certificates for hosts and workloads. */
+  get issuingRootPem(): string {
+    return this.#issuing.rootPem;
+  }
+
+  get #issuing(): CaChain {
+    return (this.#isNextIssuing ? this.#next : undefined) ?? this.#chain;
+  }
+
+  /** Calls `listener` when `trustBundle` has changed, before any certificate is signed. */
+  onTrustChange(listener: () => void): void {
+    this.#listeners.push(listener);
+  }
+
+  /** Takes effect in memory. The next renew() writes a replaced CA to the disk. */
+  useRoots({ current, next, isNextIssuing }: IssuerRoots): Promise<void> {
+    const chainOf = ({ root, intermediate }: Ca) =>
+      new CaChain(this.trustDomain, root.certificatePem, intermediate);
+    return this.#changes.run(async () => {
+      const before = this.trustBundle.join();
+      if (current !== undefined && current.root.certificatePem !== this.rootPem) {
+        this.#chain = chainOf(current);
+        this.#hasRootKey = current.root.keyPem !== undefined;
+        this.#unstored = current;
+      }
+      this.#next = next && chainOf(next);
+      this.#isNextIssuing = isNextIssuing;
+      if (this.trustBundle.join() !== before) for (const listener of this.#listeners) listener();
+    });
+  }
+
+  /** Signs as the config server, with a key that it discards. Verifies until `notAfterMs`. */
+  async signLongLived(payload: string): Promise<SignedManifest> {
+    const { keyPem, certificates } = await this.issueServer({ dns: [], ips: [] }, Infinity);
+    return {
+      payload,
+      signature: await signText(await openSigningKey(keyPem), payload),
+      certificates,
+    };
   }
 
   /** Hex SHA-256 of the root certificate. Join tokens and `meshctl login` pin it. */
@@ -178,26 +248,36 @@ export class Issuer {
     const notBeforeMinMs = isHost ? (grant.memberSinceMs ?? 0) - BACKDATE_MS : 0;
     const serial = isHost && grant.group ? serialFor(grant.group.membership) : undefined;
     const dns = isHost && isForMetrics ? [METRICS_SERVER_NAME] : [];
-    return ok(await this.#sign(identity, publicKey, { notBeforeMinMs, serial, dns }));
+    return ok(
+      await this.#sign(this.#issuing, identity, publicKey, { notBeforeMinMs, serial, dns }),
+    );
   }
 
   /**
    * Issues the server's own certificate, which serves HTTPS and signs manifests. The key exists
    * only in memory.
    */
-  async issueServer(names: AltNames): Promise<ServerCredentials> {
+  async issueServer(names: AltNames, lifetimeMs = this.leafLifetimeMs): Promise<ServerCredentials> {
     const identity = serverIdentity(this.trustDomain);
     const { csrPem, keyPem } = await createCsr(identity);
     const csr = await readCsr(csrPem);
     if (!csr.ok) throw new Error(`the server's own certificate request is invalid: ${csr.error}`);
-    return { ...(await this.#sign(identity, csr.value.publicKey, names)), keyPem };
+    const chain = this.#chain;
+    const issued = await this.#sign(chain, identity, csr.value.publicKey, { ...names, lifetimeMs });
+    return { ...issued, keyPem, rootPem: chain.rootPem };
   }
 
   /**
    * Renews the intermediate if it is due, or adopts the one that `meshctl ca` has stored. Resolves
    * to true if the chain changed. If a file is invalid, it rejects and the current chain stays in use.
    */
-  async renew(): Promise<boolean> {
+  renew(): Promise<boolean> {
+    return this.#changes.run(() => this.#renew());
+  }
+
+  async #renew(): Promise<boolean> {
+    if (this.#unstored !== undefined) await this.#files.replace(this.#unstored);
+    this.#unstored = undefined;
     const [{ trustDomain, rootPem, certificates }, nowMs] = [this.#chain, this.#nowMs()];
     const root = this.#files.readRoot();
     if (root?.certificatePem !== rootPem)
@@ -219,6 +299,7 @@ export class Issuer {
   }
 
   async #sign(
+    chain: CaChain,
     identity: string,
     publicKey: Uint8Array,
     {
@@ -226,15 +307,16 @@ export class Issuer {
       serial,
       dns = [],
       ips = [],
+      lifetimeMs = this.leafLifetimeMs,
     }: {
       /** The earliest allowed notBefore. */
       readonly notBeforeMinMs?: number;
       readonly serial?: string | undefined;
       readonly dns?: readonly string[];
       readonly ips?: readonly string[];
+      readonly lifetimeMs?: number;
     },
   ): Promise<Issued> {
-    const chain = this.#chain;
     const names = await chain.permitted({ dns, ips });
     const issuedAtMs = this.#nowMs();
     const leaf = await issueCertificate(chain.intermediate, {
@@ -245,7 +327,7 @@ export class Issuer {
       ips: names.ips,
       nowMs: issuedAtMs,
       backdateMs: Math.min(BACKDATE_MS, issuedAtMs - notBeforeMinMs),
-      lifetimeMs: Math.min(this.leafLifetimeMs, chain.notAfterMs - issuedAtMs),
+      lifetimeMs: Math.min(lifetimeMs, chain.notAfterMs - issuedAtMs),
     });
     const { notAfterMs } = validityOf(leaf);
     return { identity, certificates: [leaf, ...chain.certificates], issuedAtMs, notAfterMs };
