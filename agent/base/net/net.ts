@@ -192,6 +192,7 @@ export interface MeshPeer {
 export type MeshRefusal =
   | "untrusted_issuer"
   | "expired"
+  | "revoked"
   | "wrong_identity"
   | "no_certificate"
   | "not_spiffe"

@@ -14,6 +14,7 @@ import {
   type Stream,
   type StreamHandler,
 } from "../../base/net/net.ts";
+import { isRevoked } from "../../base/net/revoked-serials.ts";
 import type { Loop } from "../loop/loop.ts";
 import { connectTcp } from "../loop/socket.ts";
 import { OwnSources } from "../tcp/source-address.ts";
@@ -93,6 +94,9 @@ export class MeshTls {
   readonly #alpns: readonly string[];
   /** Accepted connections that are not verified yet, by address. */
   readonly #unverified: FairSet<TlsStream>;
+  /** Open connections in both directions. */
+  readonly #verified = new Set<TlsStream>();
+  #revoked: ReadonlySet<string> = new Set();
   #contexts = new Map<string, Context>();
   #trust: readonly string[] = [];
   /** The leaf certificate of each context. */
@@ -154,6 +158,17 @@ export class MeshTls {
       keys.identities.map((key) => [key.identity, this.#context(key)] as const),
     );
     return new Set(renewed.map(([identity]) => identity));
+  }
+
+  /** Rejects these ids (revoked-serials.ts) from now on, and resets their open connections. */
+  setRevoked(ids: readonly string[]): void {
+    this.#revoked = new Set(ids);
+    this.#resetWhere(({ peerSerial }) => isRevoked(peerSerial, this.#revoked));
+  }
+
+  /** The error is not ECONNRESET, because mux streams would then wait for a resumption. */
+  #resetWhere(isRejected: (stream: TlsStream) => boolean): void {
+    for (const stream of this.#verified) if (isRejected(stream)) stream.fail("EKEYREVOKED");
   }
 
   #context(key: MeshIdentityKey): Context {
@@ -271,6 +286,7 @@ export class MeshTls {
     if (typeof alpn !== "string" || !this.#alpns.includes(alpn)) return "no_alpn";
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(socket, certificate)) return "expired";
+    if (this.#isRevoked(socket, certificate)) return "revoked";
     const identity = onlyUri(certificate.subjectAltName);
     if (identity === undefined) return "not_spiffe";
     const as = serverName === "" ? fallback : acceptor.identityFor(serverName);
@@ -288,6 +304,12 @@ export class MeshTls {
   #isExpired(socket: RawSocket, certificate: PeerCertificate): boolean {
     socket.data.peerExpiry = this.#expiries.of(socket, certificate);
     return socket.data.peerExpiry.isExpired;
+  }
+
+  /** Also sets the stream's `peerSerial`. A resumed session reports its original certificate. */
+  #isRevoked({ data: stream }: RawSocket, { serialNumber }: PeerCertificate): boolean {
+    stream.peerSerial = serialNumber;
+    return isRevoked(serialNumber, this.#revoked);
   }
 
   /** Returns the target's `source` if a dial would bind it. */
@@ -396,6 +418,7 @@ export class MeshTls {
 
   #open({ data: stream }: RawSocket, peer: MeshPeer): void {
     stream.mesh = peer;
+    stream.trackIn(this.#verified);
     stream.setOpen();
   }
 
@@ -419,6 +442,7 @@ export class MeshTls {
     const certificate = socket.getPeerX509Certificate();
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(socket, certificate)) return "expired";
+    if (this.#isRevoked(socket, certificate)) return "revoked";
     const identity = onlyUri(certificate.subjectAltName);
     if (identity === undefined) return "not_spiffe";
     if (!target.peers.includes(identity)) return "wrong_identity";

@@ -36,6 +36,8 @@ export interface PeerCertificate {
   /** Text that Date.parse understands. */
   readonly validTo: string;
   readonly fingerprint256: string;
+  /** Hex. */
+  readonly serialNumber: string;
   /** Returns the certificate's name that matches `name`, if any. */
   checkHost?(name: string, options: { readonly subject: "never" }): string | undefined;
   checkIP?(address: string): string | undefined;
@@ -93,6 +95,8 @@ export class TlsStream implements Stream, Watched {
   mesh: MeshPeer | undefined;
   tlsParameters: TlsParameters | undefined;
   peerExpiry: PeerExpiry | undefined;
+  /** The serial number of a mesh peer's certificate, in hex. */
+  peerSerial = "";
   peerAddress = "";
   peerPort = 0;
   /** Undefined for an accepted stream, and after the peer's first byte. */
@@ -117,6 +121,7 @@ export class TlsStream implements Stream, Watched {
   #buffered: Uint8Array[] = [];
   #handshakeLimit: { cancel(): void } | undefined;
   #whenHandshakeOver = NOTHING;
+  #openStreams: Set<TlsStream> | undefined;
 
   /**
    * Dead-peer detection applies only to agents, which respond within a second from anywhere. An
@@ -183,6 +188,14 @@ export class TlsStream implements Stream, Watched {
   }
   setOpen(): void {
     this.#isOpen = true;
+  }
+  /** Adds the stream to `streams` until it closes. */
+  trackIn(streams: Set<TlsStream>): void {
+    if (!this.#isClosed) this.#openStreams = streams.add(this);
+  }
+  #setClosed(): void {
+    this.#isClosed = true;
+    this.#openStreams?.delete(this);
   }
   /** `run` is called once: the handshake is done, or the connection is gone. */
   whenHandshakeOver(run: () => void): void {
@@ -277,7 +290,7 @@ export class TlsStream implements Stream, Watched {
       return;
     }
     const wasOpen = this.#isOpen;
-    this.#isClosed = true;
+    this.#setClosed();
     const code = error?.code ?? "ECONNRESET";
     let reason: CloseReason = { is: "failed", code };
     if (!wasOpen) reason = { is: "connect_failed", code };
@@ -342,7 +355,7 @@ export class TlsStream implements Stream, Watched {
   }
   close(): void {
     if (this.#isClosed) return;
-    this.#isClosed = true;
+    this.#setClosed();
     this.handshakeDone();
     if (this.#watch !== undefined && this.#socket !== undefined) {
       this.#watch.stop();
@@ -361,7 +374,7 @@ export class TlsStream implements Stream, Watched {
   }
   reset(): void {
     if (this.#isClosed) return;
-    this.#isClosed = true;
+    this.#setClosed();
     this.handshakeDone();
     this.#watch?.stop();
     this.#socket?.terminate();

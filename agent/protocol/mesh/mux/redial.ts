@@ -27,7 +27,7 @@ const RETRY_MS_MAX = 1_000;
  * Errors that end the retries. The listener outlives an agent that is being replaced, so they mean
  * that no agent is coming.
  */
-const FINAL = ["ECONNREFUSED", "EHOSTUNREACH", "ETIMEDOUT", "no_alpn", "wrong_identity"];
+const FINAL = ["ECONNREFUSED", "EHOSTUNREACH", "ETIMEDOUT", "no_alpn", "wrong_identity", "revoked"];
 
 export class Redial<Request extends Stream> {
   readonly #target: MeshTarget;
