@@ -133,7 +133,7 @@ test("a host joins, gets its workload's certificate, and receives changes as sig
     { host: credentials },
   );
   expect(certified.body.issued[0]?.identity).toBe(identity);
-  const trust = { trustDomain: TRUST_DOMAIN, roots: certified.body.trustBundle };
+  const trust = { trustDomain: TRUST_DOMAIN, roots: certified.body.trust.roots };
   const chain = certified.body.issued[0]?.certificates ?? [];
   expect(await verifyChain(chain, trust, Date.now())).toEqual({ ok: true, value: identity });
 

@@ -38,8 +38,10 @@ import { JoinBatches } from "./controllers/join-batches.ts";
 import { RolloutController } from "./controllers/rollout-controller.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
+import { rotationShareOf } from "./credentials/rotation/progress.ts";
+import { RootRotation } from "./credentials/rotation/root-rotation.ts";
+import { SharedRoots } from "./credentials/rotation/shared-roots.ts";
 import { ServerSigner, startCertificateRenewal } from "./credentials/server-certificate.ts";
-import { requireSharedRoot } from "./credentials/shared-root.ts";
 import { SecretCodec } from "./credentials/stored-secrets.ts";
 import { isLive, LiveFeed } from "./dashboard/live.ts";
 import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
@@ -170,8 +172,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   const store = await openStore(config, deps, meshKeys);
   try {
     const cipher = new SecretCipher(meshKeys.secrets);
-    if (config.consul !== undefined)
-      await requireSharedRoot(issuer.caSha256, { store, cipher, clock });
+    const roots = new SharedRoots({ store, issuer, cipher, clock });
+    await roots.open({
+      isShared: config.consul !== undefined,
+      isNewEpoch: config.isNewEpoch ?? false,
+    });
     // A crash during a write can leave a copy of a key or token.
     for (const directory of [".", "ca"]) await removeDrafts(join(config.stateDir, directory));
     const operatorTokenFile = await ensureTokenFile(config.stateDir, {
@@ -343,6 +348,17 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       others,
       ownUrls: () => names.urls(port),
     });
+    const rotation = new RootRotation(
+      { signingSecrets: ["revocation/signing-key", "spiffe/jwt-keys"] },
+      {
+        ...deps,
+        roots,
+        issuer,
+        hub,
+        others,
+        changeAccess: (compute) => mesh.changeAccess(compute),
+      },
+    );
     const localAccess = createLocalAccess(stateFiles);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
     const app = createApp({
@@ -356,6 +372,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       quotas,
       ownId,
       ownUrls: () => names.urls(port),
+      roots,
+      rotation,
       issuer,
       clock,
       timers,
@@ -474,6 +492,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       hosts: topic(hostsQuery, ({ only }) => hostShareOf({ ...sessionFacts, reports }, only)),
       statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, sessionFacts)),
       session: topic(liveQuery, ({ host }) => meshSessions.liveHere(host)),
+      rotation: async () => rotationShareOf(roots.record, hub),
       capabilities: async () => capabilitiesShareOf(hub),
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
       quotas: topic(usageQuery, (query) => quotas.usageHere(query)),
@@ -496,9 +515,16 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     ({ port } = await listener.listen(config.listen.address, config.listen.port));
     hub.onPublished = (publication) => quotas.update(publication);
     if (hub.latest !== undefined) quotas.update(hub.latest);
-    await localAccess.open({
-      server: urlOf(localAddressOf(config.listen.address), port),
-      caPem: issuer.trustBundle.join(""),
+    const writeLocalAccess = () =>
+      localAccess.open({
+        server: urlOf(localAddressOf(config.listen.address), port),
+        caPem: issuer.trustBundle.join(""),
+      });
+    await writeLocalAccess();
+    issuer.onTrustChange(() => {
+      listener.rotate({ trustBundle: issuer.trustBundle });
+      void stateFiles.store(CA_HASH_FILE, `${issuer.caSha256}\n`);
+      void writeLocalAccess();
     });
     const renewal = startCertificateRenewal(issuer, names, credentials, deps, async (renewed) => {
       await certificateLog.record("server", [renewed]);
@@ -507,6 +533,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     });
     void orders.reconcile();
     await presence.start();
+    store.onForeignWrite(() => rotation.reload());
+    rotation.start();
     await sources.start(config.sources ?? { sources: [] }, config.consul);
     catalogLink = await startCatalogSync(config.consul, deps, { store, hub });
     addresses = trackHostAddresses(deps, { hub, mesh }, gossip, isElsewhere);
@@ -526,11 +554,16 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         return names.urls(port)[0] ?? "";
       },
       port,
-      caSha256: issuer.caSha256,
-      trustBundle: issuer.trustBundle,
+      get caSha256() {
+        return issuer.caSha256;
+      },
+      get trustBundle() {
+        return issuer.trustBundle;
+      },
       operatorTokenFile,
       routes: routesOf(app),
       close: async () => {
+        await rotation.stop();
         void localAccess.close();
         orders.stop();
         library.stop();
@@ -657,6 +690,6 @@ const localAddressOf = (address: string): string =>
 
 const tlsOf = (credentials: ServerCredentials, issuer: Issuer): TlsCredentials => ({
   keyPem: credentials.keyPem,
-  chainPem: [...credentials.certificates, ...issuer.trustBundle],
+  chainPem: [...credentials.certificates, credentials.rootPem],
   trustBundle: issuer.trustBundle,
 });

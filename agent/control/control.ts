@@ -115,7 +115,15 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   const host = await openHost(files.directory);
   const trust = await openTrust(files);
   const choice = await openServerChoice(files, host, deps);
-  const identities: CertificateRenewer = makeIdentities({ ...deps, choice }, host, trust);
+  const onKeys = (keys: ThreadKeys): void => {
+    deps.onKeys(keys);
+    // An open session may be with the thief of a removed root.
+    const isReplaced = !keys.trustBundle.some((root) => roots.includes(root));
+    roots = keys.trustBundle;
+    if (isReplaced && session.status.state !== "waiting") session.reconnect();
+  };
+  let { roots } = trust;
+  const identities: CertificateRenewer = makeIdentities({ ...deps, choice, onKeys }, host, trust);
   let successorKeys: ThreadKeys | undefined;
   const tls = (): ServerTlsOptions =>
     serverTls(trust, successorKeys?.identities[0] ?? identities.own);
@@ -162,6 +170,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   const storage = new StorageReporter(hostIdentity(host.trustDomain, host.host), {
     files,
     unstoredFrom: () => applier.unstoredFrom,
+    trustSequence: () => identities.trustSequence,
     onChange: reportStorage,
   });
   const credentials = new GatewaySecrets(deps);
@@ -180,10 +189,26 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       credentials,
       storage,
       choice,
+      onTrustUpdate: (update) => {
+        identities.useTrust(update);
+        reportStorage();
+      },
+      onConnectFailure: (server) =>
+        void import("./identity/root-recovery.ts")
+          .then(({ recoverRoots }) =>
+            recoverRoots(server, { ...deps, trust, identities, isStopped: () => isStopped }),
+          )
+          .catch((cause: unknown) =>
+            deps.log.error("cannot update the roots", { cause: String(cause) }),
+          ),
       onRemoved: () => recordRemoval(files, host),
       // Loaded lazily, to keep ASN.1 out of startup.
       verifySigned: async (signed) =>
-        (await import("./session/manifest.ts")).verifySigned(signed, trust, deps.clock.wallMs()),
+        (await import("../pki/server-signature.ts")).verifySigned(
+          signed,
+          trust,
+          deps.clock.wallMs(),
+        ),
     },
   );
   const addresses = new OwnAddresses({
@@ -276,6 +301,8 @@ function makeIdentities(
       maker: new PkiCertificateMaker({ trustDomain: host.trustDomain }, deps.clock),
       trust,
       onIdentities: publishKeys,
+      signWithJoinKey: async (leafPem, csrs) =>
+        (await import("./identity/root-recovery.ts")).signWithJoinKey(deps.files, leafPem, csrs),
       onTrust: () => {
         publishKeys();
         storeTrust(deps.files, trust);

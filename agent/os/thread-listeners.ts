@@ -164,7 +164,11 @@ export class ThreadListeners {
    */
   #updateFallback(isTrustNew: boolean): void {
     const sole = this.#to.soleIdentity();
-    const key = this.#keys?.identities.find(({ identity }) => identity === sole);
+    const { identities = [] } = this.#keys ?? {};
+    // New roots always need a new listener, because its session tickets skip verification.
+    const key =
+      identities.find(({ identity }) => identity === sole) ??
+      (isTrustNew ? identities[0] : undefined);
     const isCurrent = key?.certificates[0] === this.#fallback?.certificates[0] && !isTrustNew;
     if (key === undefined || isCurrent || this.#mesh === undefined) return;
     const fd = this.#store.duplicate(this.#mesh.fd);

@@ -1,5 +1,5 @@
 // Signatures over text, for the manifests that servers sign: ECDSA P-256 / SHA-256, IEEE P1363, base64.
-import { X509Certificate } from "node:crypto";
+import { createPublicKey, verify, X509Certificate } from "node:crypto";
 import { readPem } from "./pem.ts";
 
 const P256 = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
@@ -32,6 +32,19 @@ async function openPublicKey(certificatePem: string): Promise<CryptoKey> {
   const key = await crypto.subtle.importKey("spki", new Uint8Array(spki), P256, false, ["verify"]);
   lastOpened = { certificatePem, key };
   return key;
+}
+
+/** `publicKey` is a P-256 SubjectPublicKeyInfo in base64. */
+export function isSignedByKey(publicKey: string, text: string, signature: string): boolean {
+  const key = createPublicKey({
+    key: Buffer.from(publicKey, "base64"),
+    format: "der",
+    type: "spki",
+  });
+  const bytes = Buffer.from(signature, "base64");
+  return (
+    bytes.length === 64 && verify("sha256", utf8(text), { key, dsaEncoding: "ieee-p1363" }, bytes)
+  );
 }
 
 /** Also returns false for an unreadable certificate or signature. */

@@ -56,4 +56,18 @@ export class TrustBundle implements TrustRoots {
   }
 }
 
+/** Whether the root signed the last certificate of a PEM chain. It validates nothing else. */
+export function endsAtRoot(certificates: readonly string[], rootPem: string): boolean {
+  const { X509Certificate } = process.getBuiltinModule("node:crypto");
+  try {
+    const [last, root] = [
+      new X509Certificate(certificates.at(-1) ?? ""),
+      new X509Certificate(rootPem),
+    ];
+    return last.issuer === root.subject && last.verify(root.publicKey);
+  } catch {
+    return false; // a damaged certificate
+  }
+}
+
 const hashOfRoots = (hashes: readonly string[]): string => sha256Hex([...hashes].sort().join("\n"));

@@ -1,10 +1,11 @@
 // The context that every command receives, and the options that many share.
 import { type Command, Option } from "commander";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { Terminal } from "../base/terminal.ts";
 import { alternatives } from "../help/help.ts";
 import type { Programs } from "../options/programs.ts";
 import { FORMATS, type Format, parseFormat } from "../output/output.ts";
-import { type Context, chooseContext } from "./contexts.ts";
+import { type Context, chooseContext, contextsFile, replaceRoot } from "./contexts.ts";
 import { ServerClient } from "./server-client.ts";
 
 export interface CommandContext {
@@ -21,8 +22,19 @@ export interface ServerOptions {
 }
 export const withServer = (command: Command): Command =>
   command.option("--context <name>", "context to use (default: the current context)");
-export const contextOf = ({ terminal }: CommandContext, { context }: ServerOptions): Context =>
-  chooseContext(terminal.env, context);
+export function contextOf({ terminal }: CommandContext, { context }: ServerOptions): Context {
+  const chosen = chooseContext(terminal.env, context);
+  const storeRoot = (caPem: string): void => {
+    try {
+      replaceRoot(contextsFile(terminal.env), chosen.caPem, caPem);
+    } catch (error) {
+      terminal.err(
+        `warning: cannot store the mesh's new root (${messageOf(error)}): run \`meshctl login\` again`,
+      );
+    }
+  };
+  return { ...chosen, storeRoot };
+}
 export const clientOf = (cli: CommandContext, options: ServerOptions): ServerClient =>
   new ServerClient(contextOf(cli, options), (text) => cli.terminal.err(text));
 

@@ -17,6 +17,8 @@ export interface Context {
   readonly caPem: string;
   /** The operator's secret. */
   readonly token: string;
+  /** Stores the successor of `caPem` after a root rotation. */
+  storeRoot?(caPem: string): void;
 }
 export interface Contexts {
   readonly current: string | undefined;
@@ -86,6 +88,16 @@ const isContext = (value: unknown): value is Context =>
   typeof value.caPem === "string" &&
   "token" in value &&
   typeof value.token === "string";
+
+/** Replaces a root in all contexts. */
+export function replaceRoot(file: string, before: string, caPem: string): void {
+  const { current, contexts } = readContexts(file);
+  const entries = Object.entries(contexts).map(([name, one]) => [
+    name,
+    one.caPem === before ? { ...one, caPem } : one,
+  ]);
+  writeContexts(file, { current, contexts: Object.fromEntries(entries) });
+}
 
 /** Adds or replaces a context and makes it current. The file is replaced atomically. */
 export function writeContext(file: string, name: string, context: Context): void {

@@ -56,6 +56,11 @@ import {
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
 import type { QuotasQuery, QuotasResponse } from "../../agent/api/operator/quotas.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
+import {
+  ROTATION_PATH,
+  type RotationRequest,
+  type RotationStatus,
+} from "../../agent/api/operator/rotation.ts";
 import { problemText } from "../../agent/api/problem-text.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepRequest, StepsResponse, StepView } from "../../agent/api/session/adoption.ts";
@@ -120,7 +125,7 @@ export interface ResourceFilter {
 
 export class ServerClient {
   readonly #url: URL;
-  readonly #context: Pick<Context, "caPem" | "token">;
+  #context: Context;
   readonly #timeoutMs: number | undefined;
   #warn: ((text: string) => void) | undefined;
 
@@ -377,6 +382,10 @@ export class ServerClient {
     );
   }
 
+  rotation(request?: RotationRequest): Promise<RotationStatus> {
+    return this.#call(request === undefined ? "GET" : "POST", ROTATION_PATH, request);
+  }
+
   members(): Promise<MembersResponse> {
     return this.#call("GET", "/v1/members");
   }
@@ -397,7 +406,13 @@ export class ServerClient {
   }
 
   async #exchange(method: string, path: string, body?: unknown): Promise<HttpResponse> {
-    const socket = await dialServer(this.#url, this.#context.caPem, { timeoutMs: this.#timeoutMs });
+    const socket = await dialServer(this.#url, this.#context.caPem, {
+      timeoutMs: this.#timeoutMs,
+      onNewRoot: (caPem) => {
+        this.#context = { ...this.#context, caPem };
+        this.#context.storeRoot?.(caPem);
+      },
+    });
     const request = {
       method,
       path,

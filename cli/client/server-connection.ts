@@ -4,6 +4,8 @@
 import { createHash } from "node:crypto";
 import { connect, type DetailedPeerCertificate, type TLSSocket } from "node:tls";
 import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
+import { sha256OfCertificate } from "../../agent/pki/pem.ts";
+import { fetchSuccessor } from "../../agent/pki/root-succession.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 
 export const CONNECT_TIMEOUT_MS = 10_000;
@@ -16,7 +18,7 @@ export function parseServerUrl(text: string): URL {
   return url;
 }
 
-/** The peer is not the config server of this CA. Nothing was sent to it. */
+/** The peer is not the config server of this CA. No secret was sent to it. */
 export class ServerNotTrusted extends CommandFailure {
   readonly why: string;
   /** The certificate's validity period, if this host's time is outside it. */
@@ -44,19 +46,44 @@ export interface DialOptions {
   readonly timeoutMs?: number | undefined;
   /** The host's own certificate in PEM, for host-only endpoints. */
   readonly own?: { readonly cert: string; readonly key: string };
+  /** Called with the PEM root that a planned rotation has put in place of the given one. */
+  onNewRoot?(caPem: string): void;
 }
 
+const UNKNOWN_ROOT = /^UNABLE_TO_|SELF_SIGNED|SIGNATURE/;
 const OUT_OF_TIME = ["CERT_HAS_EXPIRED", "CERT_NOT_YET_VALID"];
 
 /**
- * Connects and verifies that the peer is the config server of this CA. Throws ServerNotTrusted
- * otherwise.
+ * Connects and verifies that the peer is the config server of this CA, or of its successor. Throws
+ * ServerNotTrusted otherwise.
  */
 export async function dialServer(
   url: URL,
   caPem: string,
   options: DialOptions = {},
 ): Promise<TLSSocket> {
+  try {
+    return await dialUnder(url, caPem, options);
+  } catch (error) {
+    if (!(error instanceof ServerNotTrusted) || !UNKNOWN_ROOT.test(error.why)) throw error;
+    const hashes = caPem.split(/(?=-----BEGIN)/).flatMap((pem) => sha256OfCertificate(pem) ?? []);
+    const successor = await plannedSuccessor(url, hashes);
+    if (successor === undefined) throw error;
+    const socket = await dialUnder(url, successor, options);
+    options.onNewRoot?.(successor);
+    return socket;
+  }
+}
+
+/** Throws after a compromise, because the thief could name a successor too. */
+async function plannedSuccessor(url: URL, hashes: readonly string[]): Promise<string | undefined> {
+  const successor = await fetchSuccessor(url, hashes, Date.now());
+  if (successor?.isCompromised)
+    throw new ServerNotTrusted(url, "the mesh has replaced a compromised root");
+  return successor?.successorPem;
+}
+
+async function dialUnder(url: URL, caPem: string, options: DialOptions): Promise<TLSSocket> {
   const socket = await handshake(url, caPem, options);
   const refuse = (why: string): never => {
     const { valid_from: from, valid_to: to } = socket.getPeerCertificate();
@@ -78,8 +105,8 @@ export async function dialServer(
 }
 
 /**
- * Returns the server's root certificate (PEM) if it has the given SHA-256, and throws otherwise.
- * Nothing is sent on this connection.
+ * Returns the server's root certificate (PEM) if it has the given SHA-256 or is that root's
+ * successor, and throws otherwise. No secret is sent.
  */
 export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
   const socket = await handshake(url, undefined);
@@ -90,6 +117,8 @@ export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
   } finally {
     socket.destroy();
   }
+  const successor = await plannedSuccessor(url, [caSha256]);
+  if (successor !== undefined) return successor;
   throw new CommandFailure(
     `${url.host} shows no certificate with SHA-256 ${caSha256}: it is not the server you mean, or the hash is wrong`,
     "compare the hash with the one the server prints when it starts; do not go on before they are equal",

@@ -2,6 +2,7 @@
 // and each is loaded only when it runs. The types are declared here, because cli/ may not import
 // the agent's or the registry's wiring.
 import type { PluginTestReport, Sample } from "../../agent/api/extensions/plugin-samples.ts";
+import type { NewCa } from "../../agent/api/operator/rotation.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem, Result } from "../../agent/base/result.ts";
 import type { AgentOptions } from "./agent-options.ts";
@@ -38,10 +39,17 @@ export interface InstalledIntermediate {
   readonly warnings: readonly string[];
 }
 
+interface CheckedCa {
+  readonly ca: NewCa;
+  readonly warnings: readonly string[];
+}
+
 /** See registry/ca/ca-commands.ts. */
 interface CaCommands {
   csr(): Promise<string>;
   import(directory: string): Promise<InstalledIntermediate>;
+  readNewCa(directory: string): Promise<CheckedCa>;
+  createNewCa(rootKeyFile: string | undefined, isRootKeyOnline: boolean): Promise<CheckedCa>;
   moveRootKey(file: string): void;
   renew(rootKeyFile: string): Promise<InstalledIntermediate>;
 }

@@ -4,13 +4,13 @@ import { existsSync, mkdirSync, realpathSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { flushSync } from "../../agent/io/atomic-file.ts";
 import { switchToOwnerOf } from "../../agent/io/directory-owner.ts";
-import { createCaCsr, createIntermediate } from "../../agent/pki/x509.ts";
+import { createCaCsr, createIntermediate, createRoot } from "../../agent/pki/x509.ts";
 import { CaChain, subjectOf } from "./ca-chain.ts";
 import { caWarningsOf, expiriesOf, isBuiltIn } from "./ca-expiry.ts";
 import { CaFiles, type Root } from "./ca-files.ts";
 import { readCacerts, readKeyOf } from "./cacerts.ts";
 import { type ChainUse, checkChain } from "./check-chain.ts";
-import { INTERMEDIATE_LIFETIME_MS } from "./issuer.ts";
+import { INTERMEDIATE_LIFETIME_MS, ROOT_LIFETIME_MS } from "./issuer.ts";
 
 export interface CaCommandsConfig extends ChainUse {
   readonly stateDir: string;
@@ -82,6 +82,51 @@ export class CaCommands {
   moveRootKey(file: string): void {
     const { certificatePem, keyPem } = this.#builtInRoot();
     if (keyPem === undefined) throw new Error("this server has no root key: it is already offline");
+    this.#exportRootKey(certificatePem, keyPem, file);
+    this.#withFiles((files) => files.writeRoot({ certificatePem }));
+  }
+
+  /** Reads and validates the operator's CA for a rotation. Changes nothing. */
+  async readNewCa(directory: string) {
+    const keys = this.#withFiles((files) => [files.readCsrKey() ?? []].flat());
+    const given = readCacerts(directory, { caSha256: undefined, keys, nowMs: this.#config.nowMs });
+    if (!given.ok) throw new Error(given.error);
+    const { rootPem, intermediate } = given.value;
+    const chain = new CaChain(this.#trustDomain, rootPem, intermediate);
+    const checked = await checkChain(chain, this.#config);
+    if (!checked.ok) throw new Error(`${directory}/ca-cert.pem: ${checked.error}`);
+    const { warnings } = this.#summaryOf(chain, undefined, [
+      ...given.value.warnings,
+      ...checked.value,
+    ]);
+    return { ca: { root: { certificatePem: rootPem }, intermediate }, warnings };
+  }
+
+  /**
+   * Creates a built-in CA for a rotation. With `rootKeyFile`, only that file gets the root key. A
+   * server without a root key never gets one by default.
+   */
+  async createNewCa(rootKeyFile: string | undefined, isRootKeyOnline: boolean) {
+    const hasKey = this.#withFiles((files) => files.readRoot()?.keyPem !== undefined);
+    if (!hasKey && rootKeyFile === undefined && !isRootKeyOnline)
+      throw new Error(
+        "this server has no root key: choose the new root with --cacerts DIR, --root-key-out FILE or --built-in",
+      );
+    const request = { trustDomain: this.#trustDomain, nowMs: this.#config.nowMs };
+    const root = await createRoot({ ...request, lifetimeMs: ROOT_LIFETIME_MS }, ROOT_LIFETIME_MS);
+    const intermediate = await createIntermediate(root, {
+      ...request,
+      lifetimeMs: INTERMEDIATE_LIFETIME_MS,
+    });
+    const { certificatePem, keyPem } = root;
+    if (rootKeyFile !== undefined) this.#exportRootKey(certificatePem, keyPem, rootKeyFile);
+    return {
+      ca: { root: rootKeyFile === undefined ? root : { certificatePem }, intermediate },
+      warnings: [],
+    };
+  }
+
+  #exportRootKey(certificatePem: string, keyPem: string, file: string): void {
     const target = realpathSync(existsSync(file) ? file : dirname(file));
     const own = [".", "ca"].map((name) => realpathSync(join(this.#config.stateDir, name)));
     if (own.some((directory) => `${target}/`.startsWith(`${directory}/`)))
@@ -90,7 +135,6 @@ export class CaCommands {
     if (!readKeyOf(certificatePem, file).ok)
       throw new Error(`${file} exists with other content: choose a new file`);
     for (const path of [file, dirname(file)]) flushSync(path);
-    this.#withFiles((files) => files.writeRoot({ certificatePem }));
   }
 
   /** Signs a new intermediate. The root key stays in this process's memory. */

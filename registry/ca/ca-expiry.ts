@@ -4,7 +4,7 @@ import { X509Certificate } from "node:crypto";
 import type { CaWarning } from "../../agent/api/session/session.ts";
 import { type CaChain, subjectOf } from "./ca-chain.ts";
 
-/** A new root needs every host to join again, so the warning comes early. */
+/** A new root may need a decision of the security team, so the warning comes early. */
 const ROOT_SOON_MS = 180 * 86_400_000;
 const INTERMEDIATE_SOON_MS = 90 * 86_400_000;
 
@@ -18,7 +18,7 @@ export interface CaExpiry {
 }
 
 const ACTIONS = {
-  root: "The root cannot be renewed. Create a mesh with a new root before it expires, and join all hosts again.",
+  root: "Run `meshctl ca rotate` on a config server before the root expires.",
   automatic: "The config server renews it, and logs a failure.",
   offline: "Run `meshctl ca renew --root-key FILE` on the config server.",
   imported: "Get a new chain from your CA, and run `meshctl ca import DIR` on the config server.",
@@ -47,16 +47,18 @@ export function expiriesOf(chain: CaChain, hasRootKey: boolean): readonly CaExpi
 export const isBuiltIn = (rootPem: string): boolean =>
   /^O=Ironmesh, CN=root [0-9a-f]{8} of /.test(subjectOf(rootPem));
 
-/** The field for API responses. It is absent if no certificate expires soon. */
+/** The field for API responses. It is absent if there is no warning. */
 export function caWarningsOf(
   expiries: readonly CaExpiry[],
   nowMs: number,
+  others: readonly CaWarning[] = [],
 ): { readonly caWarnings?: readonly CaWarning[] } {
   const caWarnings = expiries
     .filter(({ notAfterMs, soonMs }) => notAfterMs - nowMs < soonMs)
     .map(({ kind, name, notAfterMs, action }) => ({
       message: `the ${kind} CA "${name}" expires at ${new Date(notAfterMs).toISOString()}`,
       hint: action,
-    }));
+    }))
+    .concat(others);
   return caWarnings.length === 0 ? {} : { caWarnings };
 }

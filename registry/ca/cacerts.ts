@@ -79,7 +79,7 @@ function buildPath(
   if (trusted.length === 0)
     return refuse(
       "root-cert.pem",
-      `this mesh has another root (SHA-256 ${caSha256}), which cannot be changed: import an intermediate of that root. For a new mesh, import into an empty state directory, and join all hosts again`,
+      `this mesh has another root (SHA-256 ${caSha256}): import an intermediate of that root, or change the root with \`meshctl ca rotate --cacerts DIR\``,
     );
   const anchors = trusted.filter((one) => isIssuedBy(one, one));
   if (anchors.length === 0)

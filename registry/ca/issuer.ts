@@ -166,11 +166,6 @@ export class Issuer {
     return this.#hasRootKey;
   }
 
-  /** The root of new certificates for hosts and workloads. */
-  get issuingRootPem(): string {
-    return this.#issuing.rootPem;
-  }
-
   get #issuing(): CaChain {
     return (this.#isNextIssuing ? this.#next : undefined) ?? this.#chain;
   }

@@ -1,6 +1,7 @@
 // The config server's own certificate: renews it, and signs agents' manifests with its key.
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
+import { Serial } from "../../agent/base/serial.ts";
 import { openSigningKey, signText } from "../../agent/pki/signature.ts";
 import type { Issuer, ServerCredentials } from "../ca/issuer.ts";
 import type { ManifestSigner } from "../push/batch-signer.ts";
@@ -61,6 +62,7 @@ export function startCertificateRenewal(
   let isCancelled = false;
   let caFailure: string | undefined;
   const isDue = (): boolean => {
+    if (current.rootPem !== issuer.rootPem) return true;
     const ageMs = clock.wallMs() - current.issuedAtMs;
     // A certificate that ends with the CA's chain cannot be extended.
     if (current.notAfterMs >= issuer.notAfterMs) return ageMs < 0;
@@ -82,7 +84,10 @@ export function startCertificateRenewal(
       return false;
     }
   };
+  const checks = new Serial();
   const check = async (): Promise<void> => {
+    timer.cancel();
+    if (isCancelled) return;
     try {
       if ((await renewCa()) || hasFailed || isDue() || names.haveChanged) {
         current = await issuer.issueServer(names.certify());
@@ -100,8 +105,9 @@ export function startCertificateRenewal(
     if (!isCancelled) timer = schedule();
   };
   const schedule = (): Timer =>
-    timers.after(Math.min(CHECK_MS, issuer.leafLifetimeMs / 10), () => void check());
+    timers.after(Math.min(CHECK_MS, issuer.leafLifetimeMs / 10), () => checks.enqueue(check));
   let timer = schedule();
+  issuer.onTrustChange(() => checks.enqueue(check));
   return {
     cancel() {
       isCancelled = true;

@@ -50,7 +50,7 @@ export type ReturnRefusal =
  * Checks whether the holder of an expired certificate may renew it, and returns its host record.
  */
 export async function returningHost(
-  { chain }: Extract<Peer, { is: "expired" }>,
+  { chain, roots }: Extract<Peer, { is: "expired" }>,
   deps: ReturningDeps,
 ): Promise<Result<Returning, ReturnRefusal>> {
   const { store, hub, issuer, clock } = deps;
@@ -60,7 +60,7 @@ export async function returningHost(
   const { notAfterMs } = facts;
   // TLS reports "expired" for a certificate from any CA. So verify the whole chain as of its last
   // valid moment.
-  const trust = { trustDomain: issuer.trustDomain, roots: issuer.trustBundle };
+  const trust = { trustDomain: issuer.trustDomain, roots: roots ?? issuer.trustBundle };
   const identity = await verifyChain(chain, trust, notAfterMs, "client");
   if (!identity.ok) return refuse(`the client certificate is rejected: ${identity.error}`);
   const presented = { is: "verified", ...facts, identity: identity.value } as const;

@@ -55,6 +55,9 @@ export class Listener {
   readonly #requestTimeoutMs: number;
   /** Fingerprints of client certificates that passed a full handshake under the current roots. */
   readonly #proven = new Set<string>();
+  #credentials: TlsCredentials;
+  /** The addresses and ports of handshakes that began under the current roots. */
+  readonly #handshakes = new Set<string>();
 
   /** The timeouts default to the constants above. */
   constructor(
@@ -66,6 +69,7 @@ export class Listener {
     },
     deps: ListenerDeps,
   ) {
+    this.#credentials = config.credentials;
     this.#requestTimeoutMs = config.requestTimeoutMs ?? REQUEST_TIMEOUT_MS;
     this.#sockets = new FairSet(config.connectionsMax ?? CONNECTIONS_MAX);
     const respond = getRequestListener((request, env) => {
@@ -95,6 +99,9 @@ export class Listener {
         socket.destroy();
         return;
       }
+      const endpoint = endpointOf(socket);
+      this.#handshakes.add(endpoint);
+      socket.once("close", () => this.#handshakes.delete(endpoint));
       if (!(socket instanceof TLSSocket)) return;
       this.#track(socket).start(config.handshakeTimeoutMs ?? HANDSHAKE_TIMEOUT_MS);
     });
@@ -113,8 +120,18 @@ export class Listener {
     });
   }
 
-  /** New connections get the new certificate; open ones keep theirs. */
-  rotate(credentials: TlsCredentials): void {
+  /**
+   * New connections get the new certificate; open ones keep theirs. The removal of a root closes
+   * all connections with a client certificate, because TLS verified it only once.
+   */
+  rotate(change: Partial<TlsCredentials>): void {
+    const credentials = { ...this.#credentials, ...change };
+    if (this.#credentials.trustBundle.some((root) => !credentials.trustBundle.includes(root))) {
+      this.#handshakes.clear();
+      for (const socket of [...this.#sockets.all()])
+        if (socket.getPeerX509Certificate() !== undefined) socket.destroy();
+    }
+    this.#credentials = credentials;
     this.#proven.clear();
     this.#tls.setSecureContext(tlsOptions(credentials));
   }
@@ -142,7 +159,9 @@ export class Listener {
    */
   #isProven(socket: TLSSocket): boolean {
     const certificate = socket.getPeerX509Certificate();
+    const hasCurrentRoots = this.#handshakes.delete(endpointOf(socket));
     if (certificate === undefined) return true;
+    if (!hasCurrentRoots) return false;
     const { fingerprint256, validTo } = certificate;
     if (socket.isSessionReused())
       return this.#proven.has(fingerprint256) && Date.parse(validTo) > Date.now();
@@ -204,6 +223,9 @@ class Deadline {
     this.#timer = undefined;
   }
 }
+
+const endpointOf = (socket: Socket): string =>
+  `${socket.remoteAddress} ${socket.remotePort} ${socket.localAddress}`;
 
 export const bindingsOf = (socket: TLSSocket): Bindings => ({
   peer: peerOf(socket),

@@ -13,9 +13,14 @@ export type Peer =
    * A certificate that has expired or is not valid yet; PEM, leaf first. Proves only that the peer
    * has the key, because TLS reports the same for a foreign certificate (expired-renewal.ts).
    */
-  | { readonly is: "expired"; readonly chain: readonly string[] }
+  | {
+      readonly is: "expired";
+      readonly chain: readonly string[];
+      /** Replaces the trust bundle: see underFormerRoot(). */
+      readonly roots?: readonly string[];
+    }
   /** A certificate that does not verify against the current root. */
-  | { readonly is: "refused"; readonly reason: string }
+  | { readonly is: "refused"; readonly reason: string; readonly chain?: readonly string[] }
   | {
       readonly is: "verified";
       readonly identity: string;
@@ -42,7 +47,7 @@ export function peerOf(socket: TLSSocket): Peer {
     const reason = String(socket.authorizationError);
     return reason === "CERT_HAS_EXPIRED" || reason === "CERT_NOT_YET_VALID"
       ? { is: "expired", chain: chainOf(socket) }
-      : { is: "refused", reason };
+      : { is: "refused", reason, chain: chainOf(socket) };
   }
   const facts = plainFactsOf(certificate) ?? readCertificate(certificate.toString());
   if (facts?.identity === undefined) return { is: "refused", reason: "it names no SPIFFE ID" };

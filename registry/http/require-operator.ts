@@ -24,7 +24,7 @@ const WARNED_BEFORE_MS = 14 * 86_400_000;
 /** The audit name of root on the server's machine. No operator can have this name. */
 export const LOCAL_OPERATOR = "server/root";
 /** The only paths that local access may use. */
-const LOCAL_PATHS = /^\/v1\/operators(?:\/|$)/;
+const LOCAL_PATHS = /^\/v1\/(?:operators|ca\/rotation)(?:\/|$)/;
 
 const SESSION_REFUSALS: Readonly<Record<SessionRefusal, string>> = {
   unknown: OPERATOR_REFUSALS.unknown,

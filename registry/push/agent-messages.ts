@@ -28,6 +28,7 @@ const position = { epoch: z.int().nonnegative(), version: z.int().nonnegative() 
 const storage = z.strictObject({
   unstoredFrom: z.int().nonnegative().optional(),
   problem: z.string().max(STORAGE_PROBLEM_CHARS_MAX).optional(),
+  trustSequence: z.int().nonnegative().optional(),
   certificateNotAfterMs: z.int().nonnegative().optional(),
 });
 const message = z.discriminatedUnion("type", [

@@ -27,6 +27,7 @@ import {
   SESSION_PROTOCOL,
 } from "../../agent/api/session/session.ts";
 import type { Tap, TapResult } from "../../agent/api/session/taps.ts";
+import type { TrustUpdate } from "../../agent/api/session/trust.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../agent/api/session/upgrades.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import { messageOf } from "../../agent/base/errors.ts";
@@ -325,6 +326,10 @@ export class AgentSession {
 
   offerServers(list: ServerList | undefined): void {
     if (this.#isAdmitted && list !== undefined) this.#post(list);
+  }
+
+  offerTrust(update: TrustUpdate | undefined): void {
+    if (this.#isAdmitted && update !== undefined) this.#post(update);
   }
 
   get #isAdmitted(): boolean {

@@ -10,6 +10,7 @@ import type { ServerList } from "../../agent/api/session/server-list.ts";
 import type { StorageReport } from "../../agent/api/session/session.ts";
 import { cloneReason } from "../../agent/api/session/session.ts";
 import type { Tap, TapResult } from "../../agent/api/session/taps.ts";
+import type { TrustUpdate } from "../../agent/api/session/trust.ts";
 import {
   NOT_CONNECTED,
   type UpgradeOrder,
@@ -103,6 +104,7 @@ export class Hub {
   readonly #certificateExpiries = new Map<string, number>();
   #latest: Publication | undefined;
   #publishedAtMs = 0;
+  #trust: TrustUpdate | undefined;
   #servers: ServerList | undefined;
   readonly #handedOver = new Set<string>();
   readonly #batchSigner: BatchSigner;
@@ -165,6 +167,7 @@ export class Hub {
     before?.close(CLOSE.replaced, "replaced by a newer session of this host");
     session.admit();
     session.offerServers(this.#servers);
+    session.offerTrust(this.#trust);
     this.onActivated?.(session);
   }
 
@@ -224,6 +227,11 @@ export class Hub {
   /** True if other servers write to the same store. */
   get hasPeers(): boolean {
     return (this.#servers?.servers.length ?? 1) > 1;
+  }
+
+  publishTrust(update: TrustUpdate): void {
+    this.#trust = update;
+    for (const session of this.#sessions.values()) session.offerTrust(update);
   }
 
   publishServers(list: ServerList): void {

@@ -93,6 +93,8 @@ export interface HostRecord extends HostSettings {
    * sets it (ADR 55). Unlike a new `memberSinceMs`, it ends no membership.
    */
   readonly minIssuedAtMs?: number;
+  /** The public key of its latest join: SubjectPublicKeyInfo in base64. It outlasts a root (ADR 125). */
+  readonly joinKey?: string;
   /** Absent: it joined with a single-host token. */
   readonly group?: HostGroup;
   /** Its latest step of `meshctl adopt --apply`. */
@@ -265,6 +267,8 @@ export interface TokenUse {
   readonly observedAddress: string | undefined;
   /** Hex hash of the certificate request. Absent: this use cannot be retried. */
   readonly requestSha256?: string;
+  /** See HostRecord. */
+  readonly joinKey?: string;
 }
 
 export type TokenRefusal =
@@ -472,6 +476,7 @@ function hostOfSingleUse(
     areAddressesPinned: addresses.length > 0,
     joinedAtMs: use.atMs,
     ...settingsOf(token, before),
+    ...(use.joinKey === undefined ? {} : { joinKey: use.joinKey }),
     memberSinceMs: before?.memberSinceMs ?? memberSince(use.atMs),
     ...(before?.minIssuedAtMs === undefined
       ? {}
@@ -508,6 +513,7 @@ function hostOfGroupUse(
     joinedAtMs: use.atMs,
     memberSinceMs: memberSince(use.atMs),
     ...settingsOf(token, undefined),
+    ...(use.joinKey === undefined ? {} : { joinKey: use.joinKey }),
     group: { name, tokenId, membership },
   });
 }

@@ -13,6 +13,7 @@ import type { MemberChange, PoolTags } from "./gossip.ts";
 import type { ReportReply } from "./host-report.ts";
 import type { ServerList } from "./server-list.ts";
 import type { TapReply } from "./taps.ts";
+import type { TrustUpdate } from "./trust.ts";
 import type { UpgradeOrder, UpgradeReply } from "./upgrades.ts";
 
 export const SERVER_PORT = 15010;
@@ -218,6 +219,8 @@ export interface StorageReport {
   readonly problem?: string | undefined;
   /** Expiry of the host's own certificate on the disk, in Unix milliseconds. */
   readonly certificateNotAfterMs?: number | undefined;
+  /** The TrustUpdate whose roots and certificates are all in use and on the disk. */
+  readonly trustSequence?: number | undefined;
 }
 export const STORAGE_PROBLEM_CHARS_MAX = 400;
 
@@ -300,6 +303,7 @@ export type ServerMessage =
       readonly isLast: boolean;
     }
   | ServerList
+  | TrustUpdate
   /** See host-report.ts. */
   | { readonly type: "report"; readonly requestId: number }
   /** See upgrades.ts. */
@@ -339,6 +343,8 @@ export interface CertificateRequest {
   readonly csrs: readonly string[];
   /** The host's own certificate also gets the DNS name METRICS_SERVER_NAME. */
   readonly isForMetrics?: boolean | undefined;
+  /** The join key's signature of joinKeyText(). Required with a certificate of a former root. */
+  readonly joinKeySignature?: string | undefined;
 }
 /** Prometheus verifies DNS names and no SPIFFE IDs. RFC 6761 reserves `.invalid`, so no other server has this name. */
 export const METRICS_SERVER_NAME = "ironmesh-agent.invalid";
@@ -348,7 +354,7 @@ export interface CertificateResponse {
     readonly identity: string;
     readonly certificates: readonly string[];
   }[];
-  readonly trustBundle: readonly string[];
+  readonly trust: TrustUpdate;
 }
 
 /**

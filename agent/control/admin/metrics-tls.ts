@@ -57,6 +57,7 @@ export class MetricsTls {
   #keys: ThreadKeys | undefined;
   #certificate: MetricsCertificate | undefined;
   #server: Server | undefined;
+  readonly #sockets = new Set<Socket>();
 
   constructor(config: Config, deps: Deps) {
     this.#config = config;
@@ -85,6 +86,9 @@ export class MetricsTls {
   }
 
   useKeys(keys: ThreadKeys): void {
+    // As in MeshTls, the removal of all roots at once means that they are compromised.
+    if (!this.#keys?.trustBundle.some((root) => keys.trustBundle.includes(root)))
+      for (const socket of this.#sockets) socket.destroy();
     this.#keys = keys;
     this.#server?.setSecureContext(this.#options());
     this.#renewal.request();
@@ -148,6 +152,7 @@ export class MetricsTls {
     // Bun ignores handshakeTimeout, but exposes the TLSSocket before its handshake. Deno honours
     // the option.
     server.on("connection", (socket: Socket) => {
+      this.#sockets.add(socket.once("close", () => this.#sockets.delete(socket)));
       if (!(socket instanceof TLSSocket)) return;
       const caller = networkOf(socket.remoteAddress ?? "");
       const admission = handshakes.admit(caller, () => true);

@@ -83,8 +83,8 @@ class World {
     if (this.response === "deny B" && csrs.includes(B))
       return err({ is: "refused", status: 403, code: "identity_not_granted", message: "no" });
     const of = (csr: string): string => `certificate of ${this.response === "wrong" ? "x" : csr}`;
-    const issued = csrs.map((csr) => ({ identity: csr, certificates: [of(csr)] }));
-    return ok({ issued, trustBundle: [root] });
+    const issued = csrs.map((csr) => ({ identity: csr, certificates: [of(csr), root] }));
+    return ok({ issued, trust: { sequence: 0, roots: [root], issuing: 0, spreadMs: 0 } });
   }
 
   async pass(ms: number, stepMs = 10_000): Promise<void> {

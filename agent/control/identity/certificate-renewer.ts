@@ -14,12 +14,13 @@
 
 import { hostIdentity } from "../../api/schema/spiffe.ts";
 import type { CertificateRequest, CertificateResponse } from "../../api/session/session.ts";
+import { parseTrustUpdate, type Successor, type TrustUpdate } from "../../api/session/trust.ts";
 import { Backoff } from "../../base/backoff.ts";
 import { BACKDATE_MS, type Clock, type Random, type Timer, type Timers } from "../../base/clock.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import type { TrustBundle } from "../../pki/trust-bundle.ts";
+import { endsAtRoot, type TrustBundle } from "../../pki/trust-bundle.ts";
 import type { RequestFailure, ServerClient } from "../client/server-client.ts";
 import type { IdentityFiles, IssuedIdentity, StoredIdentity } from "./identity-files.ts";
 
@@ -55,6 +56,8 @@ export interface IdentityDeps {
   onIdentities(identities: readonly IssuedIdentity[]): void;
   /** Called when the server has sent new roots. `trust` already contains them. */
   onTrust(trust: TrustBundle): void;
+  /** See CertificateRequest.joinKeySignature. */
+  signWithJoinKey?(leafPem: string, csrs: readonly string[]): Promise<string | undefined>;
 }
 
 /** The server's batch limit. */
@@ -84,6 +87,8 @@ interface Wanted {
   renewAtWallMs: number;
   /** Renewal is also due at this monotonic time, in case the wall clock is behind. */
   renewAtMs: number;
+  /** `current` is not under the issuing root. */
+  hasOtherRoot: boolean;
   /** The earliest next attempt; monotonic. */
   retryAtMs: number;
   readonly backoff: Backoff;
@@ -102,6 +107,7 @@ export class CertificateRenewer {
   #timer: Timer | undefined;
   /** Wall time minus monotonic time at the last poll. */
   #clockOffsetMs: number | undefined;
+  #update: TrustUpdate | undefined;
   #isRequesting = false;
   #isStarted = false;
   /** Resolves the latest setIdentities(). */
@@ -160,6 +166,43 @@ export class CertificateRenewer {
     return this.#wanted.size;
   }
 
+  /** The latest TrustUpdate, once all certificates are under its issuing root. */
+  get trustSequence(): number | undefined {
+    return [...this.#wanted.values()].some((one) => one.hasOtherRoot)
+      ? undefined
+      : this.#update?.sequence;
+  }
+
+  /** Replaces the roots, and renews the certificates of other roots. Ignores an older update. */
+  useTrust(update: TrustUpdate): void {
+    if (update.sequence <= (this.#update?.sequence ?? -1) || !this.#replaceRoots(update.roots))
+      return;
+    this.#update = update;
+    const delayMs = update.spreadMs * this.#deps.random.unit();
+    for (const wanted of this.#wanted.values()) {
+      this.#checkRoot(wanted, delayMs);
+      if (wanted.hasOtherRoot) this.#endBackoff(wanted);
+    }
+    this.#poll();
+  }
+
+  /**
+   * Call before useTrust() with the successor's update. Only a compromised root is removed in the
+   * same step, because MeshTls then resets the open connections.
+   */
+  useSuccessor({ successorPem, isCompromised }: Successor): void {
+    this.#update = undefined; // its sequence number came from a server of the retired root
+    this.#replaceRoots([...(isCompromised ? [] : this.#deps.trust.roots), successorPem]);
+  }
+
+  #checkRoot(wanted: Wanted, delayMs: number): void {
+    const root = this.#update?.roots[this.#update.issuing];
+    if (root === undefined || wanted.current === undefined) return;
+    wanted.hasOtherRoot = !endsAtRoot(wanted.current.certificates, root);
+    if (wanted.hasOtherRoot)
+      wanted.renewAtMs = Math.min(wanted.renewAtMs, this.#deps.clock.nowMs() + delayMs);
+  }
+
   /**
    * Sets the SPIFFE IDs of the local workloads, and deletes all others, also from disk. Resolves
    * when all have a certificate. A rejection can delay that indefinitely, so callers need a
@@ -212,6 +255,7 @@ export class CertificateRenewer {
       inUse: undefined,
       renewAtWallMs: 0,
       renewAtMs: 0,
+      hasOtherRoot: false,
       retryAtMs: 0,
       backoff,
       notBeforeMs: 0,
@@ -236,6 +280,7 @@ export class CertificateRenewer {
     wanted.renewAtMs = clock.nowMs() + afterMs;
     wanted.retryAtMs = isNew ? clock.nowMs() + RETRY_BASE_MS : 0;
     wanted.backoff.reset();
+    this.#checkRoot(wanted, POLL_INTERVAL_MS); // a lagging server may have signed it
     this.#choose(wanted);
   }
 
@@ -323,13 +368,20 @@ export class CertificateRenewer {
     const requests: { identity: string; csrPem: string; keyPem: string }[] = [];
     for (const identity of identities)
       requests.push({ identity, ...(await maker.createCsr(identity)) });
-    const body: CertificateRequest = { csrs: requests.map(({ csrPem }) => csrPem) };
+    const csrs = requests.map(({ csrPem }) => csrPem);
+    const joinKeySignature = await this.#deps.signWithJoinKey?.(
+      this.own?.certificates[0] ?? "",
+      csrs,
+    );
+    const body: CertificateRequest = { csrs, joinKeySignature };
+    const trustHash = trust.hash;
     const result = await client.post("/v1/certificates", body);
     if (!result.ok) return result;
     const response = readResponse(result.value, requests.length);
     if (response === undefined)
       return err({ is: "unreachable", reason: "the server's response is malformed" });
-    this.#replaceRoots(response.trustBundle);
+    // A server of a root that was removed meanwhile must not bring it back.
+    if (trust.hash === trustHash) this.useTrust(response.trust);
     let count = 0;
     for (const [at, { identity, keyPem }] of requests.entries()) {
       const certificates = response.issued[at]?.certificates ?? [];
@@ -354,7 +406,8 @@ export class CertificateRenewer {
     return ok(count);
   }
 
-  #replaceRoots(roots: readonly string[]): void {
+  /** Returns false if the roots are invalid. */
+  #replaceRoots(roots: readonly string[]): boolean {
     const { trust, log } = this.#deps;
     const replaced = trust.replace(roots);
     if (!replaced.ok)
@@ -365,6 +418,7 @@ export class CertificateRenewer {
       log.info("trust bundle replaced", { hash: trust.hash, roots: trust.roots.length });
       this.#deps.onTrust(trust);
     }
+    return replaced.ok;
   }
 
   #postpone(identities: readonly string[], reason: string, waitMinMs = 0): void {
@@ -390,12 +444,13 @@ export class CertificateRenewer {
 }
 
 function readResponse(value: unknown, count: number): CertificateResponse | undefined {
-  const { issued, trustBundle } = (value ?? {}) as { readonly [name: string]: unknown };
-  if (!Array.isArray(issued) || issued.length !== count || !isTexts(trustBundle)) return undefined;
+  const { issued, trust } = (value ?? {}) as { readonly [name: string]: unknown };
+  const update = parseTrustUpdate(trust);
+  if (!Array.isArray(issued) || issued.length !== count || !update.ok) return undefined;
   for (const one of issued) {
     if (!isTexts((one as { certificates?: unknown } | null)?.certificates)) return undefined;
   }
-  return { issued: issued as CertificateResponse["issued"], trustBundle };
+  return { issued: issued as CertificateResponse["issued"], trust: update.value };
 }
 
 const isTexts = (value: unknown): value is readonly string[] =>

@@ -31,7 +31,9 @@ export interface IdentityFiles {
   remove(identity: string): void;
 }
 
-const DIRECTORY = "identities";
+export const IDENTITIES_DIRECTORY = "identities";
+/** The key of the host's first certificate. The server recorded its public key at the join. */
+export const JOIN_KEY_FILE = `${IDENTITIES_DIRECTORY}/join-key.pem`;
 const FILE_BYTES_MAX = 131_072;
 
 export class DiskIdentityFiles implements IdentityFiles {
@@ -45,10 +47,10 @@ export class DiskIdentityFiles implements IdentityFiles {
 
   async load(): Promise<readonly StoredIdentity[]> {
     // A read-only file system must not prevent the start.
-    await removeDrafts(join(this.#files.directory, DIRECTORY)).catch(() => undefined);
+    await removeDrafts(join(this.#files.directory, IDENTITIES_DIRECTORY)).catch(() => undefined);
     const found: StoredIdentity[] = [];
-    for (const name of await this.#files.names(DIRECTORY)) {
-      const path = `${DIRECTORY}/${name}`;
+    for (const name of await this.#files.names(IDENTITIES_DIRECTORY)) {
+      const path = `${IDENTITIES_DIRECTORY}/${name}`;
       if (!name.endsWith(".json") || !this.#files.has(path)) continue;
       const issued = parseIdentity(await this.#files.read(path, FILE_BYTES_MAX));
       if (issued !== undefined && identityPath(issued.identity) === path) found.push(issued);
@@ -99,7 +101,7 @@ function parseIdentity(text: string | undefined): StoredIdentity | undefined {
 export function identityPath(identity: string): string {
   const id = parseSpiffeId(identity);
   if (!id.ok) throw new Error(`not an identity: ${id.error}`);
-  return `${DIRECTORY}/${id.value.namespace}@${id.value.serviceAccount}.json`;
+  return `${IDENTITIES_DIRECTORY}/${id.value.namespace}@${id.value.serviceAccount}.json`;
 }
 
 function checked(value: unknown): IssuedIdentity | undefined {

@@ -1,7 +1,7 @@
 // Implements `meshctl join`. Trust starts with the token, which pins the root CA by its SHA-256:
 //
 //   1. Fetch the server's certificate chain, without sending anything.
-//   2. Accept its root only if it matches the pin.
+//   2. Accept its root only if it matches the pin, or has replaced the pinned root.
 //   3. Reconnect with full verification under that root, and only then send the secret.
 import { rm } from "node:fs/promises";
 import { hostname } from "node:os";
@@ -18,12 +18,13 @@ import { err, ok, type Result } from "../../base/result.ts";
 import { removeDurably, writeDurably } from "../../io/atomic-file.ts";
 import { isBun } from "../../os/sys/runtime.ts";
 import { sha256OfCertificate } from "../../pki/pem.ts";
+import { fetchSuccessor } from "../../pki/root-succession.ts";
 import { postJson, type RequestFailure } from "../client/server-client.ts";
 import { serverTls, uriIn } from "../client/server-tls.ts";
 import { type HostState, readHostState, writeHostState, writeTrust } from "../state/host-state.ts";
 import { PkiCertificateMaker } from "./csr.ts";
 import { namesFor } from "./group-names.ts";
-import { writeIdentity } from "./identity-files.ts";
+import { JOIN_KEY_FILE, writeIdentity } from "./identity-files.ts";
 import { attemptedName, attemptOf, forgetAttempt } from "./join-attempt.ts";
 
 export interface JoinRefusal {
@@ -201,7 +202,7 @@ async function joinBy(
 ): Promise<Result<HostState, JoinRefusal>> {
   const peer = await peek(new URL(server));
   if (!peer.ok) return peer;
-  const anchor = findAnchor(peer.value, token, server);
+  const anchor = await findAnchor(peer.value, token, server, deps.wallMs());
   if (!anchor.ok) return anchor;
   const wrong = checkClock(peer.value, server, deps.wallMs()) ?? (await checkRuntime(peer.value));
   if (wrong !== undefined) return err(wrong);
@@ -219,8 +220,8 @@ async function joinBy(
   if (!result.ok) return err(refusalOf(result.error));
   const response = readResponse(result.value);
   const roots = response?.trustBundle ?? [];
-  const hasPinned = roots.some((pem) => sha256OfCertificate(pem) === token.caSha256);
-  const checked = await maker.check({ identity, keyPem }, response?.certificates ?? [], [root]);
+  const hasPinned = roots.some((pem) => sha256OfCertificate(pem) === sha256OfCertificate(root));
+  const checked = await maker.check({ identity, keyPem }, response?.certificates ?? [], roots);
   if (response === undefined || !checked.ok || response.host !== token.host || !hasPinned) {
     const why = checked.ok ? "unknown format" : checked.error;
     const message = `invalid response from the config server: ${why}`;
@@ -232,6 +233,7 @@ async function joinBy(
   // A host that rejoins may have a different CA or grant, so its old certificates are discarded.
   await rm(join(stateDir, "identities"), { recursive: true, force: true });
   await writeIdentity(stateDir, { identity, certificates, keyPem, issuedAtMs, ...checked.value });
+  await writeDurably(join(stateDir, JOIN_KEY_FILE), keyPem);
   const state = { host: token.host, trustDomain, servers: token.servers, joinedAtMs: issuedAtMs };
   await writeHostState(stateDir, state); // last, because this file marks the host as joined
   await forgetAttempt(stateDir);
@@ -304,22 +306,31 @@ function chainOf(leaf: DetailedPeerCertificate): string[] {
 }
 
 /**
- * Returns the pinned root if the server presented it. The trust domain is only the server's claim.
+ * Returns the pinned root, or its signed successor. The trust domain is only the server's claim.
  * Before the secret is sent, serverTls() verifies under that root that the peer is this trust
  * domain's config server.
  */
-function findAnchor(
+async function findAnchor(
   peer: PeerChain,
   token: JoinToken,
   server: string,
-): Result<{ trustDomain: string; root: string }, JoinRefusal> {
-  const root = peer.chain.find((pem) => sha256OfCertificate(pem) === token.caSha256);
+  nowMs: number,
+): Promise<Result<{ trustDomain: string; root: string }, JoinRefusal>> {
+  const pinned = peer.chain.find((pem) => sha256OfCertificate(pem) === token.caSha256);
+  const successor = pinned
+    ? undefined
+    : await fetchSuccessor(new URL(server), [token.caSha256], nowMs);
+  if (successor?.isCompromised) {
+    const message = "the token is from before a compromise of the mesh's root. It was not sent";
+    return err({ code: "wrong_ca", message, hint: NEW_TOKEN });
+  }
+  const root = pinned ?? successor?.successorPem;
   if (root === undefined) {
     const presented = sha256OfCertificate(peer.chain.at(-1) ?? "") ?? "none";
     return err({
       code: "wrong_ca",
-      message: `${server} does not present the CA that the token pins: the token has ${token.caSha256}, the server ${presented}. Nothing was sent to it`,
-      hint: "if the server was reinstalled, ask for a new token; if not, another machine is answering at its address",
+      message: `${server} does not present the CA that the token pins: the token has ${token.caSha256}, the server ${presented}. The token was not sent`,
+      hint: "if the server was reinstalled or its former CA has expired, ask for a new token; if not, another machine is answering at its address",
     });
   }
   const identity = parseSpiffeId(peer.identity ?? "");

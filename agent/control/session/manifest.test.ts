@@ -2,6 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { hostIdentity, serverIdentity } from "../../api/schema/spiffe.ts";
 import type { SignedManifest } from "../../api/session/session.ts";
+import { verifySigned } from "../../pki/server-signature.ts";
 import { openSigningKey, signText } from "../../pki/signature.ts";
 import type { CaKeyPair } from "../../pki/x509.ts";
 import {
@@ -12,7 +13,6 @@ import {
   readCsr,
 } from "../../pki/x509.ts";
 import { serverTls, uriIn } from "../client/server-tls.ts";
-import { verifySigned } from "./manifest.ts";
 
 const NOW = 1_800_000_000_000;
 const HOUR = 3_600_000;

@@ -1,6 +1,7 @@
 // Parses and validates the config server's session messages: size limits and known shapes.
 import { parseServerList } from "../../api/session/server-list.ts";
 import { MESSAGE_BYTES_MAX, type ServerMessage } from "../../api/session/session.ts";
+import { parseTrustUpdate } from "../../api/session/trust.ts";
 import {
   CANARY_SECONDS_MAX,
   CANARY_SECONDS_MIN,
@@ -46,6 +47,8 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
         ? ok({ type: "tap", requestId, tap })
         : err("a tap request without a request id");
     }
+    case "trust":
+      return parseTrustUpdate(message);
     case "servers":
       return parseServerList(message);
     case "credentials":

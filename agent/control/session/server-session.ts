@@ -25,6 +25,7 @@ import {
   type StorageReport,
 } from "../../api/session/session.ts";
 import type { TapResult } from "../../api/session/taps.ts";
+import type { TrustUpdate } from "../../api/session/trust.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import { messageOf } from "../../base/errors.ts";
@@ -92,6 +93,9 @@ export interface SessionDeps {
   readonly credentials?: Pick<GatewaySecrets, "receive" | "discardPartial"> | undefined;
   /** If undefined, this agent uses only its configured servers. */
   readonly choice?: ServerChoice | undefined;
+  onTrustUpdate?(update: TrustUpdate): void;
+  /** Called when a connection to this URL closes before it has opened. */
+  onConnectFailure?(server: string): void;
   /** Called when the server removes this host from the mesh during a session. */
   onRemoved?: (() => void) | undefined;
   readonly clock: Clock;
@@ -245,6 +249,8 @@ export class ServerSession {
       onClose: (reason, closed) => {
         if (closed?.code === CLONE_CLOSE_CODE) this.#onRejectedAsClone(attempt, closed.text);
         if (closed?.code === NOT_ENTITLED_CLOSE_CODE) this.#deps.onRemoved?.();
+        if (this.#attempt === attempt && this.#status.state === "connecting")
+          this.#deps.onConnectFailure?.(server);
         this.#fail(attempt, reason);
       },
     });
@@ -341,6 +347,7 @@ export class ServerSession {
     if (message.type === "packs") this.#gatherPacks(attempt, message.packs);
     else if (message.type === "delta") await this.#readDelta(attempt, message);
     else if (message.type === "members") this.#changeMembers(attempt, message);
+    else if (message.type === "trust") this.#deps.onTrustUpdate?.(message);
     else if (message.type === "servers") this.#choice.update(message);
     else if (message.type === "credentials") await this.#deps.credentials?.receive(message);
     else if (message.type === "upgrade") this.#upgrade(attempt, message.requestId, message.order);

@@ -1,12 +1,19 @@
 // Tracks which part of the agent's state is on disk, for the config server (ADR 95).
 import { STORAGE_PROBLEM_CHARS_MAX, type StorageReport } from "../../api/session/session.ts";
 import type { StateFiles } from "../../io/state-files.ts";
-import { identityPath, readStoredExpiry } from "../identity/identity-files.ts";
+import {
+  IDENTITIES_DIRECTORY,
+  identityPath,
+  readStoredExpiry,
+} from "../identity/identity-files.ts";
+import { TRUST_FILE } from "../state/host-state.ts";
 
 export interface StorageReporterDeps {
   readonly files: StateFiles;
   /** See StorageReport.unstoredFrom. */
   unstoredFrom(): number | undefined;
+  /** See CertificateRenewer.trustSequence. */
+  trustSequence(): number | undefined;
   /** Called when the report may have changed. */
   onChange(): void;
 }
@@ -35,7 +42,11 @@ export class StorageReporter {
   }
 
   get report(): StorageReport {
+    const isTrustStored = !this.#deps.files.unstored.some(
+      ([group]) => group === TRUST_FILE || group.startsWith(`${IDENTITIES_DIRECTORY}/`),
+    );
     return {
+      trustSequence: isTrustStored ? this.#deps.trustSequence() : undefined,
       unstoredFrom: this.#deps.unstoredFrom(),
       problem: this.#deps.files.problem?.slice(0, STORAGE_PROBLEM_CHARS_MAX),
       certificateNotAfterMs: this.#certificateNotAfterMs,

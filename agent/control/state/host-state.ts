@@ -17,7 +17,7 @@ export interface HostState {
   readonly joinedAtMs: number;
 }
 
-const TRUST_FILE = "trust.json";
+export const TRUST_FILE = "trust.json";
 const SERVERS_FILE = "servers.json";
 const STATE_BYTES_MAX = 1_048_576;
 

@@ -108,6 +108,8 @@ export class MeshTls {
   readonly #expiries: ChainExpiries;
   /** Incremented when the keys change, which invalidates all sessions. */
   #generation = 0;
+  /** Dials of earlier generations verify against compromised roots. */
+  #trustedGeneration = 0;
 
   /** `sessionsMax` limits the cached sessions of dialled connections; 0 disables resumption. */
   constructor(
@@ -138,14 +140,17 @@ export class MeshTls {
   }
 
   /**
-   * Sets the keys for new handshakes; open connections are unaffected. Returns the identities whose
-   * certificate changed.
+   * Sets the keys for new handshakes. Returns the identities whose connections should be replaced:
+   * those with a new certificate, or all if a root is removed. The removal of all roots at once
+   * means that they are compromised, and resets every connection (ADR 125).
    */
   setKeys(keys: MeshKeys): ReadonlySet<string> {
     const leaves = new Map(keys.identities.map((key) => [key.identity, key.certificates[0] ?? ""]));
+    const removed = this.#trust.filter((root) => !keys.trustBundle.includes(root)).length;
+    const isCompromised = removed > 0 && removed === this.#trust.length;
     const renewed = [...leaves].filter(([identity, leaf]) => {
       const before = this.#leaves.get(identity);
-      return before !== undefined && before !== leaf;
+      return before !== undefined && (before !== leaf || removed > 0);
     });
     const isTrustNew = keys.trustBundle.join() !== this.#trust.join();
     if (isTrustNew || [...leaves].some(([one, leaf]) => this.#leaves.get(one) !== leaf)) {
@@ -157,6 +162,11 @@ export class MeshTls {
     this.#contexts = new Map(
       keys.identities.map((key) => [key.identity, this.#context(key)] as const),
     );
+    if (isCompromised) {
+      this.#trustedGeneration = this.#generation;
+      for (const stream of [...this.#unverified.all()]) stream.reset();
+      this.#resetWhere(() => true);
+    }
     return new Set(renewed.map(([identity]) => identity));
   }
 
@@ -411,7 +421,7 @@ export class MeshTls {
     return stream;
   }
 
-  /** The key covers everything that a session may depend on. */
+  /** The key covers everything that a session may depend on, and begins with the generation. */
   #sessionKey({ as, address, port, serverName, peers }: MeshTarget): string {
     return `${this.#generation} ${as} ${address} ${port} ${serverName} ${peers.join(" ")}`;
   }
@@ -425,7 +435,10 @@ export class MeshTls {
   /** Returns false if the peer was rejected. */
   #dialled(socket: RawSocket, error: Error | null, target: MeshTarget): boolean {
     const stream = socket.data;
-    const refusal = chainRefusal(error) ?? this.#dialRefusal(socket, target);
+    const isStale = Number.parseInt(stream.dialling?.key ?? "", 10) < this.#trustedGeneration;
+    const refusal = isStale
+      ? "untrusted_issuer"
+      : (chainRefusal(error) ?? this.#dialRefusal(socket, target));
     if (typeof refusal === "string") {
       stream.failDial(refusal);
       return false;

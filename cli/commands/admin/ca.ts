@@ -8,6 +8,7 @@ import type { InstalledIntermediate, Programs } from "../../options/programs.ts"
 import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
 import { clean } from "../../output/output.ts";
 import { SERVER_CONFIG } from "../../service/unit-files.ts";
+import { defineRotate } from "./ca-rotate.ts";
 
 export const addCa: AddCommand = (program, cli) => {
   const ca = program
@@ -18,6 +19,9 @@ export const addCa: AddCommand = (program, cli) => {
     );
   examples(ca, "meshctl ca import ./cacerts", "meshctl ca move-root-key /mnt/usb/root-key.pem");
   for (const add of [addImport, addCsr, addMoveRootKey, addRenew]) add(ca, cli);
+  defineRotate(withServerOptions(ca.command("rotate"), "advertise"), cli, (own) =>
+    optionsOf(own, cli.programs),
+  );
 };
 
 const addImport: AddCommand = (ca, { programs, terminal }) => {
@@ -85,12 +89,15 @@ function withServerOptions(command: Command, ...names: readonly string[]): Comma
   );
 }
 
-async function open(command: Command, programs: Programs) {
+const open = async (command: Command, programs: Programs) =>
+  programs.ca(await optionsOf(command, programs));
+
+function optionsOf(command: Command, programs: Programs) {
   const isTyped = ["config", "stateDir"].some(
     (name) => command.getOptionValueSource(name) === "cli",
   );
   if (!isTyped && existsSync(SERVER_CONFIG)) command.setOptionValue("config", SERVER_CONFIG);
-  return programs.ca(await serverOptionsOf(command, programs));
+  return serverOptionsOf(command, programs);
 }
 
 function report(terminal: Terminal, installed: InstalledIntermediate): void {

@@ -19,6 +19,7 @@ import {
   type ReadinessRequest,
   type SelfResponse,
 } from "../../../agent/api/session/session.ts";
+import { ROOTS_PATH, type RootsResponse } from "../../../agent/api/session/trust.ts";
 import type { Clock, Timers } from "../../../agent/base/clock.ts";
 import { BACKDATE_MS } from "../../../agent/base/clock.ts";
 import type { Log } from "../../../agent/base/log.ts";
@@ -44,12 +45,18 @@ import type { Limits } from "../limits.ts";
 import { otherAddresses } from "../other-addresses.ts";
 import type { Bindings, Peer } from "../peer.ts";
 import { senderOfReport } from "../report-sender.ts";
+import { type FormerRootDeps, joinKeyOf, underFormerRoot } from "../rotation/former-root.ts";
+import type { RotationRoutesDeps } from "../rotation/routes.ts";
 import { leave } from "./leave.ts";
 
 /** Limit on the identities that a host requests at once. */
 export const CSRS_PER_REQUEST_MAX = 64;
 
-export interface AgentRoutesDeps extends ReturningLimits, JoinCheckDeps {
+export interface AgentRoutesDeps
+  extends ReturningLimits,
+    JoinCheckDeps,
+    FormerRootDeps,
+    RotationRoutesDeps {
   readonly store: Store;
   readonly mesh: Mesh;
   readonly joins: JoinBatches;
@@ -77,6 +84,7 @@ const joinBody: z.ZodType<JoinRequest> = z.object({
 });
 const certificateBody: z.ZodType<CertificateRequest> = z.object({
   csrs: z.array(z.string().max(16_384)).min(1).max(CSRS_PER_REQUEST_MAX),
+  joinKeySignature: z.string().max(128).optional(),
   isForMetrics: z.boolean().optional(),
 });
 
@@ -116,19 +124,28 @@ export function agentRoutes(deps: AgentRoutesDeps) {
         serviceAccounts,
         serverVersion,
         wallMs,
-        ...caWarningsOf(intermediates, wallMs),
+        ...caWarningsOf(intermediates, wallMs, deps.rotation.warnings),
       } satisfies SelfResponse);
     })
+    .post(ROOTS_PATH, (c) =>
+      c.json({
+        trustDomain: issuer.trustDomain,
+        current: deps.rotation.update,
+        retired: deps.roots.record.retired,
+      } satisfies RootsResponse),
+    )
     .get("/v1/membership", (c) => membershipResponse(c, deps))
     .delete("/v1/self", (c) => leave(c, deps))
     .post("/v1/certificates", bounded(BODY_BYTES_MAX), async (c) => {
-      if (c.env.peer.is === "expired") return issueToReturning(c, deps, returns, c.env.peer);
-      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
+      // The body comes first. A host could delay it until another host has its name.
+      const body = await readBody(c, certificateBody);
+      const peer = body.ok ? await underFormerRoot(c.env.peer, body.value, deps) : c.env.peer;
+      if (peer.is === "expired") return issueToReturning(c, deps, returns, peer, body);
+      const host = await hostOf(peer, issuer.trustDomain, store);
       if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
       const { name } = host.value;
       if (hub.cloneDetector.isCopy({ host: name, remoteAddress: c.env.remoteAddress }))
         return refuse(c, 403, "host_is_clone", A_COPY, JOIN_ANEW);
-      const body = await readHostsBody(c, deps, certificateBody);
       if (!body.ok) return body.error;
       const { csrs } = body.value;
       const waitMs = deps.limits.certificates(name, c.env.remoteAddress, csrs.length);
@@ -199,7 +216,7 @@ async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
     ...deps,
     cloneDetector: deps.hub.cloneDetector,
   });
-  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store); // Check again: see readHostsBody().
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store); // Another host may have this name by now.
   if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
   if (sender === "clone") return err(refuse(c, 403, "host_is_clone", A_COPY, JOIN_ANEW));
   if (sender === "unproven") return err(refuse(c, 503, "unknown_address", UNPROVEN));
@@ -255,7 +272,10 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     group,
   });
   if (!issued.ok) return refuse(c, 403, issued.error, CSR_REFUSALS[issued.error], RETRY_JOIN);
-  const joined = await deps.joins.add(use, token.createdBy); // authoritative: others may have used the token meanwhile
+  const joined = await deps.joins.add(
+    { ...use, joinKey: joinKeyOf(issued.value) },
+    token.createdBy,
+  ); // authoritative: others may have used the token meanwhile
   if (!joined.ok) return refuseJoin(c, joined.error, host);
   if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a retried join
   hub.noteIssued(host, issued.value.notAfterMs);
@@ -278,31 +298,23 @@ const unlessLost = (c: Context, stored: Result<unknown, Refusal>, body: object):
     ? refuse(c, 503, "conflict", "other servers kept changing the mesh: try again")
     : c.json(body);
 
-/** Reads the body, then checks the sender again. A host could delay its body until it is removed and another host has its name. */
-async function readHostsBody<T>(
-  c: Context<{ Bindings: Bindings }>,
-  { issuer, store }: AgentRoutesDeps,
-  schema: z.ZodType<T>,
-): Promise<Result<T, Response>> {
-  const body = await readBody(c, schema);
-  const host = await hostOf(c.env.peer, issuer.trustDomain, store);
-  return host.ok ? body : err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
-}
-
 /** Reports whether the sender can continue with its certificate or must rejoin. Changes nothing. */
 async function membershipResponse(
   c: Context<{ Bindings: Bindings }>,
   deps: AgentRoutesDeps,
 ): Promise<Response> {
-  const { peer, remoteAddress } = c.env;
+  const { remoteAddress } = c.env;
   const respond = (reason?: string): Response => {
     const body: MembershipResponse =
       reason === undefined ? { isMember: true } : { isMember: false, reason };
     return c.json(body);
   };
-  if (peer.is === "expired") {
+  if ("chain" in c.env.peer) {
     const waitMs = deps.limits.expiredCheck(remoteAddress); // Any client can present an expired certificate.
     if (waitMs > 0) return tooSoon(c, waitMs, "too many expired certificates from this address");
+  }
+  const peer = await underFormerRoot(c.env.peer, "unproven", deps);
+  if (peer.is === "expired") {
     const found = await returningHost(peer, deps);
     return respond(!found.ok && found.error.is === "refused" ? found.error.why : undefined);
   }
@@ -319,8 +331,8 @@ async function issueToReturning(
   deps: AgentRoutesDeps,
   returns: HostReturns,
   peer: Extract<Peer, { is: "expired" }>,
+  body: Result<CertificateRequest, Response>,
 ): Promise<Response> {
-  const body = await readBody(c, certificateBody); // Read the body first: see readHostsBody().
   const found = await returningHost(peer, deps);
   if (!found.ok)
     return found.error.is === "too_soon"
@@ -346,10 +358,9 @@ async function issueToReturning(
   if (!isMember) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // removed meanwhile
   await deps.certificateLog.record(`host/${host.name}`, [issued.value], remoteAddress);
   const { identity, certificates } = issued.value;
-  const trustBundle = deps.issuer.trustBundle;
   return c.json({
     issued: [{ identity, certificates }],
-    trustBundle,
+    trust: deps.rotation.update,
   } satisfies CertificateResponse);
 }
 
@@ -381,7 +392,7 @@ const clockText = (aheadMs: number): string =>
 /** Issues all requested certificates or none. */
 async function issueAll(
   c: Context<{ Bindings: Bindings }>,
-  { issuer, hub, certificateLog }: AgentRoutesDeps,
+  { issuer, hub, certificateLog, rotation }: AgentRoutesDeps,
   host: HostRecord,
   { csrs, isForMetrics = false }: CertificateRequest,
 ): Promise<Response> {
@@ -401,7 +412,7 @@ async function issueAll(
   }
   await certificateLog.record(`host/${host.name}`, all, c.env.remoteAddress);
   const issued = all.map(({ identity, certificates }) => ({ identity, certificates }));
-  return c.json({ issued, trustBundle: issuer.trustBundle } satisfies CertificateResponse);
+  return c.json({ issued, trust: rotation.update } satisfies CertificateResponse);
 }
 
 const A_COPY = "another machine is connected as this host: this one is a clone of it";

@@ -39,6 +39,7 @@ import {
   onlyOperators,
   readOperatorsBody,
 } from "../require-operator.ts";
+import { type RotationRoutesDeps, rotationRoutes } from "../rotation/routes.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access.ts";
 import { type AdoptionDeps, adoptionRoutes } from "./adoption.ts";
 import { type AuditRoutesDeps, auditRoutes } from "./audit.ts";
@@ -66,6 +67,7 @@ export interface OperatorRoutesDeps
     TapRoutesDeps,
     QuotaRoutesDeps,
     RolloutRoutesDeps,
+    RotationRoutesDeps,
     UpgradeRoutesDeps,
     HostStatusDeps {
   readonly meshSessions: MeshSessions;
@@ -94,6 +96,7 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", upgradeRoutes(deps))
     .route("/", tapRoutes(deps))
     .route("/", quotaRoutes(deps))
+    .route("/", rotationRoutes(deps))
     .route("/", rolloutRoutes(deps));
 }
 
@@ -303,7 +306,7 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
     ...(auditFailures.length === 0 ? {} : { auditFailures }),
     ...(sources.length === 0 ? {} : { sources }),
     ...(taskWarnings.length === 0 ? {} : { taskWarnings }),
-    ...caWarningsOf(deps.issuer.expiries, deps.clock.wallMs()),
+    ...caWarningsOf(deps.issuer.expiries, deps.clock.wallMs(), deps.rotation.warnings),
     ...deps.secrets.expiringSoon(state, deps.clock.wallMs()),
     ...groupWarnings(state, (await store.access()).tokens, deps),
     ...(missing.length === 0 ? {} : { missing }),

@@ -1,11 +1,11 @@
 // Verifies that the config server signed a payload.
 
-import { serverIdentity } from "../../api/schema/spiffe.ts";
-import type { SignedManifest } from "../../api/session/session.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { isSignedBy } from "../../pki/signature.ts";
-import type { TrustRoots } from "../../pki/trust-bundle.ts";
-import { verifyChain } from "../../pki/verify-chain.ts";
+import { serverIdentity } from "../api/schema/spiffe.ts";
+import type { SignedManifest } from "../api/session/session.ts";
+import { err, ok, type Result } from "../base/result.ts";
+import { isSignedBy } from "./signature.ts";
+import type { TrustRoots } from "./trust-bundle.ts";
+import { verifyChain } from "./verify-chain.ts";
 
 /** Returns the payload if a config server of this trust domain signed it. */
 export async function verifySigned(

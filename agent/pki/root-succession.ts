@@ -1,0 +1,91 @@
+// Leads a client that trusts only a retired root to the mesh's current root. Each rotation leaves a
+// statement, signed under the old root, that names the new one. This needs no root key (ADR 125).
+import { connect } from "node:tls";
+import {
+  parseRootsResponse,
+  ROOTS_PATH,
+  type RootsResponse,
+  type Successor,
+} from "../api/session/trust.ts";
+import { httpRequest, targetOf } from "../io/http-client.ts";
+import { sha256OfCertificate } from "./pem.ts";
+
+const LIMITS = { timeoutMs: 5_000, bytesMax: 1_048_576 };
+
+/**
+ * Follows the statements from a root whose hex SHA-256 is in `trusted`. `isCompromised`
+ * covers each root on the way. Undefined: no statement verifies under a trusted root.
+ */
+export async function findSuccessor(
+  { trustDomain, retired }: Pick<RootsResponse, "trustDomain" | "retired">,
+  trusted: readonly string[],
+  nowMs: number,
+): Promise<Successor | undefined> {
+  let found: Successor | undefined;
+  for (const { rootPem, ...signed } of retired) {
+    if (
+      rootPem !== found?.successorPem &&
+      !trusted.some((one) => one === sha256OfCertificate(rootPem))
+    )
+      continue;
+    const { verifySigned } = await import("./server-signature.ts");
+    const payload = await verifySigned(signed, { trustDomain, roots: [rootPem] }, nowMs);
+    const next = payload.ok ? successorIn(payload.value) : undefined;
+    if (next !== undefined)
+      found = { ...next, isCompromised: next.isCompromised || found?.isCompromised === true };
+  }
+  return found;
+}
+
+/** Servers also sign manifests, which have other fields. */
+function successorIn(payload: string): Successor | undefined {
+  try {
+    const { successorPem, isCompromised } = JSON.parse(payload);
+    return typeof successorPem === "string" && typeof isCompromised === "boolean"
+      ? { successorPem, isCompromised }
+      : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * Sends no secret, and does not verify the server: trust only the result of findSuccessor().
+ * Resolves to undefined after any failure.
+ */
+export async function fetchUnverifiedRoots(server: URL): Promise<RootsResponse | undefined> {
+  const { host, port = 443 } = targetOf(server).peer;
+  const connection = connect({ host, port, minVersion: "TLSv1.3", rejectUnauthorized: false });
+  const deadline = setTimeout(() => connection.destroy(), LIMITS.timeoutMs);
+  try {
+    await new Promise((resolve, reject) =>
+      connection.on("secureConnect", resolve).on("error", reject).on("close", reject),
+    );
+    const request = {
+      peer: { connection },
+      method: "POST",
+      path: ROOTS_PATH,
+      headers: { host: server.host },
+      body: "{}",
+    };
+    const parsed = parseRootsResponse(
+      JSON.parse(String((await httpRequest(request, LIMITS)).body)),
+    );
+    return parsed.ok ? parsed.value : undefined;
+  } catch {
+    return undefined; // The caller reports its own failure to connect.
+  } finally {
+    clearTimeout(deadline);
+    connection.destroy();
+  }
+}
+
+/** Both steps, for a client that knows only the hashes of its roots. */
+export async function fetchSuccessor(
+  server: URL,
+  trusted: readonly string[],
+  nowMs: number,
+): Promise<Successor | undefined> {
+  const response = await fetchUnverifiedRoots(server);
+  return response && findSuccessor(response, trusted, nowMs);
+}

@@ -1,0 +1,194 @@
+// Implements `meshctl ca rotate`. The servers drive the rotation: this command starts and watches it.
+import { type Command, Option } from "commander";
+import {
+  ROTATION_PHASES,
+  type RotationRequest,
+  type RotationStatus,
+} from "../../../agent/api/operator/rotation.ts";
+import { CommandFailure } from "../../base/failure.ts";
+import type { Terminal } from "../../base/terminal.ts";
+import type { CommandContext } from "../../client/command-context.ts";
+import { localAccess } from "../../client/contexts.ts";
+import { ServerClient } from "../../client/server-client.ts";
+import { examples } from "../../help/help.ts";
+import type { ServerOptions } from "../../options/programs.ts";
+import { clean } from "../../output/output.ts";
+
+const POLL_MS = 500;
+/** The command stops watching after its server has been unavailable for this long. */
+const UNAVAILABLE_MAX_MS = 120_000;
+const HINT_AFTER_MS = 15_000;
+const NAMES_MAX = 10;
+const START = ["cacerts", "rootKeyOut", "builtIn", "compromised"];
+const RESUME = "the servers continue the rotation: watch it with `meshctl ca rotate --resume`";
+
+interface RotateOptions {
+  readonly cacerts?: string;
+  readonly rootKeyOut?: string;
+  readonly builtIn?: boolean;
+  readonly compromised?: boolean;
+  readonly resume?: boolean;
+  readonly abort?: boolean;
+  readonly status?: boolean;
+  readonly skip?: readonly string[];
+}
+
+type Call = (request?: RotationRequest) => Promise<RotationStatus>;
+
+export function defineRotate(
+  command: Command,
+  cli: CommandContext,
+  serverOf: (command: Command) => Promise<ServerOptions>,
+): void {
+  const options: readonly (readonly [flags: string, help: string, conflicts: string[]])[] = [
+    ["--cacerts <dir>", "rotate to your own CA, from a directory as for `meshctl ca import`", []],
+    [
+      "--root-key-out <file>",
+      "create a built-in root, and write its key only to this new file",
+      ["cacerts"],
+    ],
+    [
+      "--built-in",
+      "create a built-in root whose key stays on the servers (default, if this server has a root key)",
+      ["cacerts", "rootKeyOut"],
+    ],
+    [
+      "--compromised",
+      "distrust the old root at once, which interrupts traffic and revokes all join tokens",
+      [],
+    ],
+    ["--resume", "watch the running rotation", START],
+    ["--skip <host...>", "continue the running rotation without these hosts", START],
+    ["--abort", "return to the old root, unless it is already retired", [...START, "resume"]],
+    [
+      "--status",
+      "print the phase and all hosts that lag, and exit",
+      [...START, "resume", "skip", "abort"],
+    ],
+  ];
+  for (const [flags, help, conflicts] of options)
+    command.addOption(new Option(flags, help).conflicts(conflicts));
+  command
+    .summary("move the mesh to a new root")
+    .description(
+      "Distributes a new root, renews all certificates under it, and retires the old root. Each phase waits for all hosts. Run it on one running config server. The servers continue if you interrupt the command.",
+    )
+    .action(async (given: RotateOptions, own: Command) => rotate(cli, await serverOf(own), given));
+  examples(
+    command,
+    "meshctl ca rotate",
+    "meshctl ca rotate --cacerts ./cacerts",
+    "meshctl ca rotate --skip vm-7",
+  );
+}
+
+async function rotate(
+  cli: CommandContext,
+  server: ServerOptions,
+  options: RotateOptions,
+): Promise<void> {
+  const { terminal } = cli;
+  // The server rewrites its access file at each start, and when its roots change.
+  const call: Call = async (request) =>
+    new ServerClient(localAccess(server.stateDir)).rotation(request);
+  let status = await call();
+  if (options.status) return terminal.out(`${progressText(status, Infinity)}\n${rootText(status)}`);
+  if (options.abort) status = await call({ action: "abort" });
+  if (options.skip) status = await call({ action: "skip", hosts: options.skip });
+  if (!(options.abort || options.skip || options.resume)) {
+    const isCompromised = options.compromised === true;
+    if (status.phase !== undefined && !isCompromised)
+      throw new CommandFailure("a rotation is already running", RESUME);
+    const ca = await newCa(cli, server, options);
+    status = await call({ action: "start", ca, isCompromised });
+  }
+  const last = await watch(terminal, call, status);
+  terminal.out(rootText(last));
+  if (options.compromised) terminal.err(AFTER_COMPROMISE);
+  else if (last.lagging.length > 0) terminal.out(progressText(last, NAMES_MAX));
+  if (
+    (status.phase === "distribute" || status.phase === "renew") &&
+    last.caSha256 !== status.nextSha256
+  )
+    throw new CommandFailure(
+      "another command aborted or replaced the rotation",
+      "see `meshctl audit`",
+    );
+}
+
+async function newCa(
+  { terminal, programs }: CommandContext,
+  server: ServerOptions,
+  options: RotateOptions,
+) {
+  const commands = await programs.ca(server);
+  const { ca, warnings } = await (options.cacerts === undefined
+    ? commands.createNewCa(options.rootKeyOut, options.builtIn === true)
+    : commands.readNewCa(options.cacerts));
+  for (const warning of warnings) terminal.err(`warning: ${clean(warning)}`);
+  return ca;
+}
+
+const AFTER_COMPROMISE = `next:
+  - Run \`meshctl ca rotate --status\`. Each host that it lists may still trust the old root.
+  - Run \`meshctl login\` with the new --ca-sha256, and replace all operator tokens and join tokens.
+  - A thief with the mesh secret and access to the store can read the new CA. If so, remove that
+    access, run \`meshctl server rotate-secret\`, and repeat this command.`;
+
+/** Prints each change until the rotation has ended, and returns the last status. */
+async function watch(
+  terminal: Terminal,
+  call: Call,
+  first: RotationStatus,
+): Promise<RotationStatus> {
+  let [status, shown, respondedMs, hintAtMs] = [first, "", terminal.nowMs(), Infinity];
+  while (status.phase !== undefined) {
+    const text = progressText(status, NAMES_MAX);
+    if (text !== shown) {
+      terminal.out(text);
+      [shown, hintAtMs] = [text, terminal.nowMs() + HINT_AFTER_MS];
+    } else if (terminal.nowMs() > hintAtMs && status.lagging.some((one) => !one.isSkipped)) {
+      terminal.err(
+        "next: run `meshctl check` on these hosts. If a host is off, run `meshctl ca rotate --skip HOST`",
+      );
+      hintAtMs = Infinity;
+    }
+    await terminal.sleep(POLL_MS);
+    try {
+      [status, respondedMs] = [await call(), terminal.nowMs()];
+    } catch (error) {
+      if (!(error instanceof CommandFailure)) throw error;
+      if (terminal.nowMs() - respondedMs > UNAVAILABLE_MAX_MS)
+        throw new CommandFailure(error.message, RESUME);
+    }
+  }
+  return status;
+}
+
+const rootText = ({ caSha256 }: RotationStatus): string =>
+  `the mesh's root has the SHA-256 ${clean(caSha256)}`;
+
+function progressText(
+  { phase, hostCount, lagging, laggingServers }: RotationStatus,
+  namesMax: number,
+): string {
+  const names = lagging
+    .toSorted((a, b) => Number(a.isSkipped) - Number(b.isSkipped))
+    .slice(0, namesMax)
+    .map(
+      ({ name, isConnected, isSkipped }) =>
+        `${name}${isSkipped ? " (skipped)" : isConnected ? "" : " (not connected)"}`,
+    );
+  if (lagging.length > namesMax) names.push(`${lagging.length - namesMax} more`);
+  const title =
+    phase === undefined ? "no rotation is running" : `${phase}: ${ROTATION_PHASES[phase]}`;
+  const count = `${hostCount - lagging.length} of ${hostCount} hosts confirmed`;
+  return clean(
+    [
+      title,
+      count,
+      ...(names.length > 0 ? [`lagging: ${names.join(", ")}`] : []),
+      ...laggingServers,
+    ].join("; "),
+  );
+}

@@ -1,0 +1,205 @@
+// Drives a root rotation. It runs on every server: each write names the record that it replaces, so
+// only one server's transition succeeds. roots-record.ts has the phases.
+import type { RotationRequest, RotationStatus } from "../../../agent/api/operator/rotation.ts";
+import type { CaWarning } from "../../../agent/api/session/session.ts";
+import type { TrustUpdate } from "../../../agent/api/session/trust.ts";
+import type { Clock, Timer, Timers } from "../../../agent/base/clock.ts";
+import { messageOf } from "../../../agent/base/errors.ts";
+import type { Log } from "../../../agent/base/log.ts";
+import { err, ok, type Result } from "../../../agent/base/result.ts";
+import { Serial } from "../../../agent/base/serial.ts";
+import { CaChain } from "../../ca/ca-chain.ts";
+import type { Ca } from "../../ca/ca-files.ts";
+import type { Issuer } from "../../ca/issuer.ts";
+import type { OtherServers } from "../../peers/other-servers.ts";
+import type { Hub } from "../../push/hub.ts";
+import type { Store } from "../../store/store.ts";
+import { progressOf } from "./progress.ts";
+import { abort, advance, skip, start, type Transition } from "./roots-record.ts";
+import type { SharedRoots } from "./shared-roots.ts";
+
+const POLL_MS = { rotating: 500, idle: 5_000 };
+/**
+ * A confirmed phase lasts this much longer. Data threads, old agent processes and `--output-certs`
+ * receive a host's keys after it has confirmed, and handshakes with the previous ones must end.
+ */
+const SETTLE_MS = 5_000;
+const STUCK_MS = 3_600_000;
+
+interface RotationConfig {
+  /** Names of the store's signing keys. A compromise deletes them, and their owners create new ones. */
+  readonly signingSecrets: readonly string[];
+}
+
+interface RotationDeps extends Pick<Store, "changeAccess"> {
+  readonly roots: SharedRoots;
+  readonly issuer: Issuer;
+  readonly hub: Hub;
+  readonly others: OtherServers;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+export class RootRotation {
+  readonly #config: RotationConfig;
+  readonly #deps: RotationDeps;
+  readonly #serial = new Serial();
+  #timer: Timer | undefined;
+  #isRunning = false;
+  #failure: string | undefined;
+  /** When this server first saw the phase confirmed; monotonic. */
+  #confirmed: { readonly sequence: number; readonly atMs: number } | undefined;
+
+  constructor(config: RotationConfig, deps: RotationDeps) {
+    this.#config = config;
+    this.#deps = deps;
+    deps.hub.publishTrust(this.update);
+  }
+
+  get update(): TrustUpdate {
+    return this.#deps.roots.updateFor(this.#deps.hub.latest?.hosts.length ?? 0);
+  }
+
+  get warnings(): readonly CaWarning[] {
+    const { phase, sinceMs = 0 } = this.#deps.roots.record;
+    if (phase === undefined || this.#deps.clock.wallMs() - sinceMs < STUCK_MS) return [];
+    const message = `the root rotation has been in phase ${phase} since ${new Date(sinceMs).toISOString()}`;
+    return [
+      {
+        message,
+        hint: "Run `meshctl ca rotate --status` on a config server to see the hosts that lag.",
+      },
+    ];
+  }
+
+  /** Call once the other servers are known. */
+  start(): void {
+    this.#isRunning = true;
+    this.reload();
+    this.#schedule();
+  }
+
+  async stop(): Promise<void> {
+    this.#isRunning = false;
+    this.#timer?.cancel();
+    await this.#serial.idle();
+  }
+
+  /** Call after another server's write. */
+  reload(): void {
+    if (!this.#isRunning) return;
+    this.#serial.run(() => this.#load()).catch((cause: unknown) => this.#report(cause));
+  }
+
+  status(): Promise<RotationStatus> {
+    return progressOf(this.#deps.roots.record, this.#deps);
+  }
+
+  /** The error is a sentence for the operator. Rejects if the store is unavailable. */
+  request(request: RotationRequest): Promise<Result<void, string>> {
+    return this.#serial.run(async () => {
+      await this.#load();
+      const transition = await this.#transitionOf(request);
+      if (!transition.ok) return transition;
+      const isStored = await this.#commit(
+        transition.value,
+        request.action === "start" && request.isCompromised,
+      );
+      return isStored
+        ? ok(undefined)
+        : err("another server has just changed the rotation: run the command again");
+    });
+  }
+
+  async #transitionOf(request: RotationRequest): Promise<Result<Transition, string>> {
+    const { roots, issuer, clock } = this.#deps;
+    const deps = { issuer, nowMs: clock.wallMs() };
+    if (request.action === "abort") return abort(roots.record, deps);
+    if (request.action === "skip") return skip(roots.record, request.hosts);
+    const refusal = await this.#refusalOf(request.ca);
+    return refusal === undefined
+      ? start(roots.record, request.ca, request.isCompromised, deps)
+      : err(refusal);
+  }
+
+  async #refusalOf({ root, intermediate }: Ca): Promise<string | undefined> {
+    const { issuer, clock } = this.#deps;
+    const refusal = await Promise.try(() =>
+      new CaChain(issuer.trustDomain, root.certificatePem, intermediate).refusalAt(clock.wallMs()),
+    ).catch(() => "malformed");
+    return refusal && `hosts would reject the new chain (${refusal}): rotate to a valid one`;
+  }
+
+  #schedule(): void {
+    this.#timer?.cancel();
+    if (!this.#isRunning) return;
+    const afterMs = this.#deps.roots.record.phase === undefined ? POLL_MS.idle : POLL_MS.rotating;
+    this.#timer = this.#deps.timers.after(afterMs, () => {
+      this.#serial
+        .run(() => this.#reconcile())
+        .catch((cause: unknown) => this.#report(cause))
+        .finally(() => this.#schedule());
+    });
+  }
+
+  async #load(): Promise<void> {
+    const { roots, hub } = this.#deps;
+    const before = roots.record.sequence;
+    await roots.load();
+    if (roots.record.sequence === before) return;
+    hub.publishTrust(this.update);
+    this.#schedule();
+  }
+
+  async #reconcile(): Promise<void> {
+    await this.#load();
+    const {
+      roots: { record },
+      issuer,
+      clock,
+    } = this.#deps;
+    const { sequence, phase, current, next } = record;
+    if (current?.root.keyPem !== undefined && !issuer.hasRootKey) {
+      // `meshctl ca move-root-key` has run on this server.
+      const moved = {
+        ...record,
+        current: { ...current, root: { certificatePem: record.rootPem } },
+      };
+      await this.#commit({ record: moved, action: "remove the root key from the store" });
+      return;
+    }
+    if (phase === undefined) return;
+    const { lagging, laggingServers } = await this.status();
+    if (laggingServers.length > 0 || lagging.some(({ isSkipped }) => !isSkipped)) return;
+    if (this.#confirmed?.sequence !== sequence) this.#confirmed = { sequence, atMs: clock.nowMs() };
+    if (next !== undefined && clock.nowMs() - this.#confirmed.atMs < SETTLE_MS) return;
+    // The new chain may have expired while the rotation waited.
+    const refusal = next && phase !== "revert" ? await this.#refusalOf(next) : undefined;
+    if (refusal !== undefined) throw new Error(refusal);
+    await this.#commit(await advance(record, { issuer, nowMs: clock.wallMs() }));
+  }
+
+  async #commit({ record, action }: Transition, isCompromised = false): Promise<boolean> {
+    const { roots, changeAccess, log } = this.#deps;
+    const changed = await changeAccess(
+      roots.changeTo(record, ({ tokens }) => ({
+        actions: [action],
+        // A token pins the old root, so a host may have sent its secret to the thief.
+        removeTokens: isCompromised ? tokens.map((one) => one.secretSha256) : [],
+        removeSecrets: isCompromised ? this.#config.signingSecrets : [],
+      })),
+    );
+    if (changed.ok) log.info("the mesh's roots changed", { action });
+    await this.#load();
+    this.#failure = undefined;
+    return changed.ok;
+  }
+
+  #report(error: unknown): void {
+    const cause = messageOf(error);
+    if (cause !== this.#failure)
+      this.#deps.log.warn("cannot update the mesh's roots; retrying", { cause });
+    this.#failure = cause;
+  }
+}
