@@ -52,6 +52,10 @@ function underDeno(runtime: string): void {
     expect(suite("security/own-ca", "carries HTTP|server restarts")).toBe(2);
   });
 
+  test("a root rotation fails no request, and hosts recover from a compromised root", () => {
+    expect(suite("security/root-rotation", "operator's CA|--compromised")).toBe(2);
+  });
+
   test("agents and servers send audit records to real collectors", () => {
     expect(suite("observability/audit", "^each collector")).toBe(2);
   });

@@ -1,6 +1,6 @@
 // A Consul and a second config server on host c of a Mesh.
-import { spawnSync } from "node:child_process";
-import { cpSync, mkdirSync } from "node:fs";
+import { type ChildProcess, spawnSync } from "node:child_process";
+import { cpSync, existsSync, mkdirSync } from "node:fs";
 import { ADDRESS, eventually, type Hosts } from "../../support/hosts/hosts.ts";
 import { consulExecutable } from "../../support/server/consul.ts";
 import type { Mesh } from "./mesh.ts";
@@ -22,19 +22,21 @@ export async function startConsul(hosts: Hosts): Promise<void> {
   );
 }
 
-export async function startSecondServer(mesh: Mesh): Promise<void> {
+/** A later call starts it again, with its own state. */
+export async function startSecondServer(mesh: Mesh): Promise<ChildProcess> {
   const state = mesh.stateOf("server-2");
-  mkdirSync(state, { mode: 0o700 });
-  cpSync(`${mesh.stateOf("server")}/ca`, `${state}/ca`, { recursive: true });
-  spawnSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
+  if (!existsSync(state)) {
+    mkdirSync(state, { mode: 0o700 });
+    cpSync(`${mesh.stateOf("server")}/ca`, `${state}/ca`, { recursive: true });
+    spawnSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
+  }
+  const starts = () => mesh.log("server-2").split(/^config server /m).length;
+  const before = starts();
   const words = ["--state-dir", state, "--advertise", ADDRESS.c, ...ON_CONSUL];
   const listen = ["--listen", `0.0.0.0:${SECOND_PORT}`];
   if (mesh.executable === undefined) throw new Error("run `npm run build` first");
   const command = [mesh.executable, "server", ...words, ...listen];
-  mesh.hosts.spawn("c", command, { uid: UID.server, log: "server-2" });
-  await eventually(
-    "the second server starts",
-    () => /^config server /m.test(mesh.log("server-2")),
-    20_000,
-  );
+  const child = mesh.hosts.spawn("c", command, { uid: UID.server, log: "server-2" });
+  await eventually("the second server starts", () => starts() > before, 20_000);
+  return child;
 }
