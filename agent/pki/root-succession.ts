@@ -15,11 +15,15 @@ const LIMITS = { timeoutMs: 5_000, bytesMax: 1_048_576 };
 /**
  * Follows the statements from a root whose hex SHA-256 is in `trusted`. `isCompromised`
  * covers each root on the way. Undefined: no statement verifies under a trusted root.
+ *
+ * A statement counts if its chain had not expired at `lastContactMs`. A host can therefore return
+ * after the old CA has expired, and a CA that expired before the host's last renewal stays useless.
  */
 export async function findSuccessor(
   { trustDomain, retired }: Pick<RootsResponse, "trustDomain" | "retired">,
   trusted: readonly string[],
   nowMs: number,
+  lastContactMs = nowMs,
 ): Promise<Successor | undefined> {
   let found: Successor | undefined;
   for (const { rootPem, ...signed } of retired) {
@@ -29,7 +33,10 @@ export async function findSuccessor(
     )
       continue;
     const { verifySigned } = await import("./server-signature.ts");
-    const payload = await verifySigned(signed, { trustDomain, roots: [rootPem] }, nowMs);
+    const { readCertificate } = await import("./verify-chain.ts");
+    const { notAfterMs = nowMs } = readCertificate(signed.certificates[0] ?? "") ?? {};
+    const atMs = Math.min(nowMs, Math.max(notAfterMs, lastContactMs));
+    const payload = await verifySigned(signed, { trustDomain, roots: [rootPem] }, atMs);
     const next = payload.ok ? successorIn(payload.value) : undefined;
     if (next !== undefined)
       found = { ...next, isCompromised: next.isCompromised || found?.isCompromised === true };

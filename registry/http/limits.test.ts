@@ -107,7 +107,11 @@ test("a host that ignores Retry-After soon has its connections rejected", () => 
 
 test("hosts with expired certificates do not use up the join limit of their address", async () => {
   const limits = new Limits(new VirtualClock());
-  const routes = agentRoutes({ limits } as AgentRoutesDeps);
+  const routes = agentRoutes({
+    limits,
+    roots: { formerRoots: [] },
+    issuer: {},
+  } as unknown as AgentRoutesDeps);
   const from = { peer: { is: "expired", chain: [] }, remoteAddress: "10.0.0.1" };
   const statuses = new Set<number>();
   for (let i = 0; i < 100; i++)

@@ -25,10 +25,15 @@ export interface NewCa {
 }
 
 export type RotationRequest =
-  | { readonly action: "start"; readonly ca: NewCa; readonly isCompromised: boolean }
+  /** `paused`: the first phase lasts until a `resume`. */
+  | {
+      readonly action: "start";
+      readonly ca: NewCa;
+      readonly mode: "planned" | "paused" | "compromised";
+    }
   /** The running rotation stops waiting for these hosts. */
   | { readonly action: "skip"; readonly hosts: readonly string[] }
-  | { readonly action: "abort" };
+  | { readonly action: "abort" | "resume" };
 
 export interface RotationStatus {
   /** Hex SHA-256 of the root that logins and join tokens pin. */
@@ -37,6 +42,7 @@ export interface RotationStatus {
   readonly nextSha256?: string | undefined;
   /** Absent: no rotation is running. */
   readonly phase?: RotationPhase | undefined;
+  readonly isPaused: boolean;
   readonly hostCount: number;
   /** The hosts that have not confirmed the latest change to any running server. */
   readonly lagging: readonly {

@@ -99,7 +99,7 @@ class World {
     const issuedAtMs = this.clock.wallMs();
     this.disk.set(HOST, {
       identity: HOST,
-      certificates: ["c"],
+      certificates: ["c", root],
       keyPem: "key 0",
       issuedAtMs,
       ...this.#validity(),

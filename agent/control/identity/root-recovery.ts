@@ -15,7 +15,10 @@ import { JOIN_KEY_FILE } from "./identity-files.ts";
 
 interface RecoveryDeps {
   readonly trust: TrustBundle;
-  readonly identities: Pick<CertificateRenewer, "trustSequence" | "useTrust" | "useSuccessor">;
+  readonly identities: Pick<
+    CertificateRenewer,
+    "own" | "trustSequence" | "useTrust" | "useSuccessor"
+  >;
   readonly clock: Clock;
   readonly log: Log;
   isStopped(): boolean;
@@ -31,7 +34,12 @@ export async function recoverRoots(server: string, deps: RecoveryDeps): Promise<
   const { retired, current } = (await fetchUnverifiedRoots(new URL(server))) ?? {};
   if (retired === undefined || current?.sequence === identities.trustSequence) return;
   const hashes = roots.flatMap((root) => sha256OfCertificate(root) ?? []);
-  const successor = await findSuccessor({ trustDomain, retired }, hashes, clock.wallMs());
+  const successor = await findSuccessor(
+    { trustDomain, retired },
+    hashes,
+    clock.wallMs(),
+    identities.own?.notBeforeMs,
+  );
   const tls = serverTls(
     { trustDomain, roots: successor ? [successor.successorPem] : roots },
     undefined,

@@ -64,7 +64,7 @@ function checkOneServer(
           "trust",
           `${url} is not the config server that this host trusts: ${outcome.why}`,
           outcome.validMs === undefined
-            ? "if the mesh has a new CA, join again with a new token; otherwise another server has that address"
+            ? "if the mesh has a new CA that the running agent does not adopt, join again with a new token; otherwise another server has that address"
             : "set the clock first: see below",
         ),
       ];

@@ -66,7 +66,7 @@ function roots({ roots: all, trustDomain }: HostFiles, nowMs: number): readonly 
       return warning(
         "roots",
         `the ${text} expires on ${until}`,
-        "plan a new CA before that day: every host then joins again",
+        "run `meshctl ca rotate` on a config server before that day",
       );
     return ok("roots", `${text}, until ${until}`);
   });

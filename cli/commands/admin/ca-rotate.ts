@@ -19,7 +19,7 @@ const POLL_MS = 500;
 const UNAVAILABLE_MAX_MS = 120_000;
 const HINT_AFTER_MS = 15_000;
 const NAMES_MAX = 10;
-const START = ["cacerts", "rootKeyOut", "builtIn", "compromised"];
+const START = ["cacerts", "rootKeyOut", "builtIn", "compromised", "pause"];
 const RESUME = "the servers continue the rotation: watch it with `meshctl ca rotate --resume`";
 
 interface RotateOptions {
@@ -27,6 +27,7 @@ interface RotateOptions {
   readonly rootKeyOut?: string;
   readonly builtIn?: boolean;
   readonly compromised?: boolean;
+  readonly pause?: boolean;
   readonly resume?: boolean;
   readonly abort?: boolean;
   readonly status?: boolean;
@@ -57,7 +58,8 @@ export function defineRotate(
       "distrust the old root at once, which interrupts traffic and revokes all join tokens",
       [],
     ],
-    ["--resume", "watch the running rotation", START],
+    ["--pause", "print the new root, and only distribute it until --resume", ["compromised"]],
+    ["--resume", "continue and watch the running rotation", START],
     ["--skip <host...>", "continue the running rotation without these hosts", START],
     ["--abort", "return to the old root, unless it is already retired", [...START, "resume"]],
     [
@@ -95,20 +97,28 @@ async function rotate(
   if (options.status) return terminal.out(`${progressText(status, Infinity)}\n${rootText(status)}`);
   if (options.abort) status = await call({ action: "abort" });
   if (options.skip) status = await call({ action: "skip", hosts: options.skip });
-  if (!(options.abort || options.skip || options.resume)) {
-    const isCompromised = options.compromised === true;
-    if (status.phase !== undefined && !isCompromised)
-      throw new CommandFailure("a rotation is already running", RESUME);
-    const ca = await newCa(cli, server, options);
-    status = await call({ action: "start", ca, isCompromised });
-  }
-  const last = await watch(terminal, call, status);
+  if (options.resume && status.isPaused) status = await call({ action: "resume" });
+  if (!(options.abort || options.skip || options.resume))
+    status = await call(await startRequest(cli, server, options, status));
+  if (status.isPaused)
+    return terminal.err(
+      "next: add the new root to systems outside the mesh, and run `meshctl ca rotate --resume`",
+    );
+  reportEnd(terminal, status, await watch(terminal, call, status), options);
+}
+
+function reportEnd(
+  terminal: Terminal,
+  first: RotationStatus,
+  last: RotationStatus,
+  options: RotateOptions,
+): void {
   terminal.out(rootText(last));
   if (options.compromised) terminal.err(AFTER_COMPROMISE);
   else if (last.lagging.length > 0) terminal.out(progressText(last, NAMES_MAX));
   if (
-    (status.phase === "distribute" || status.phase === "renew") &&
-    last.caSha256 !== status.nextSha256
+    (first.phase === "distribute" || first.phase === "renew") &&
+    last.caSha256 !== first.nextSha256
   )
     throw new CommandFailure(
       "another command aborted or replaced the rotation",
@@ -116,17 +126,25 @@ async function rotate(
     );
 }
 
-async function newCa(
+async function startRequest(
   { terminal, programs }: CommandContext,
   server: ServerOptions,
   options: RotateOptions,
-) {
+  { phase }: RotationStatus,
+): Promise<RotationRequest> {
+  if (phase !== undefined && !options.compromised)
+    throw new CommandFailure("a rotation is already running", RESUME);
   const commands = await programs.ca(server);
   const { ca, warnings } = await (options.cacerts === undefined
     ? commands.createNewCa(options.rootKeyOut, options.builtIn === true)
     : commands.readNewCa(options.cacerts));
   for (const warning of warnings) terminal.err(`warning: ${clean(warning)}`);
-  return ca;
+  if (options.pause) terminal.out(ca.root.certificatePem.trimEnd());
+  return {
+    action: "start",
+    ca,
+    mode: options.compromised ? "compromised" : options.pause ? "paused" : "planned",
+  };
 }
 
 const AFTER_COMPROMISE = `next:
@@ -169,7 +187,7 @@ const rootText = ({ caSha256 }: RotationStatus): string =>
   `the mesh's root has the SHA-256 ${clean(caSha256)}`;
 
 function progressText(
-  { phase, hostCount, lagging, laggingServers }: RotationStatus,
+  { phase, isPaused, hostCount, lagging, laggingServers }: RotationStatus,
   namesMax: number,
 ): string {
   const names = lagging
@@ -188,6 +206,7 @@ function progressText(
       title,
       count,
       ...(names.length > 0 ? [`lagging: ${names.join(", ")}`] : []),
+      ...(isPaused ? ["paused until --resume"] : []),
       ...laggingServers,
     ].join("; "),
   );

@@ -15,7 +15,7 @@ export const addCa: AddCommand = (program, cli) => {
     .command("ca")
     .summary("manage the certificate authority of a config server")
     .description(
-      "Changes the certificate authority (CA) in a config server's state directory. Run these commands on each config server, as root or as the server's user. A running server uses the change within 5 seconds.",
+      "Changes the certificate authority (CA) in a config server's state directory. Run `rotate` on one config server and the other commands on each, as root or as the server's user. A running server uses the change within 5 seconds.",
     );
   examples(ca, "meshctl ca import ./cacerts", "meshctl ca move-root-key /mnt/usb/root-key.pem");
   for (const add of [addImport, addCsr, addMoveRootKey, addRenew]) add(ca, cli);

@@ -104,6 +104,13 @@ test("a host, a join token and a login from before two rotations still work", as
   const { retired = [] } = (await fetchUnverifiedRoots(new URL(mesh.registry.url))) ?? {};
   const [one, two] = retired;
   if (one === undefined || two === undefined) throw new Error("no succession");
+  const afterExpiryMs = Date.now() + 400 * 86_400_000;
+  const followLate = (lastContactMs?: number) =>
+    findSuccessor({ trustDomain: "mesh.local", retired }, [first], afterExpiryMs, lastContactMs);
+  expect([await followLate(), (await followLate(Date.now()))?.successorPem]).toEqual([
+    undefined,
+    mesh.registry.trustBundle[0],
+  ]);
   for (const forged of [two, { ...two, rootPem: one.rootPem }, { ...one, payload: two.payload }])
     expect(
       await findSuccessor({ trustDomain: "mesh.local", retired: [forged] }, [first], Date.now()),
@@ -163,22 +170,31 @@ test("after --compromised, only the join key renews a certificate of the old roo
   expect((await mesh.run("token", "list")).out).not.toContain("late");
 });
 
-test("an admin's token cannot steer a rotation", async () => {
+test("a paused rotation waits for --resume, and an admin's token cannot steer it", async () => {
+  const root = `${(await rotate("--pause")).out}\n`;
+  expect(mesh.registry.trustBundle[1]).toBe(root);
   const operator = mesh.read("server/operator-token").trim();
   expect(
     (await apiRequest(mesh.registry, "POST", ROTATION_PATH, { action: "abort" }, { operator }))
       .status,
   ).toBe(403);
+  await mesh.start();
+  await until("paused");
+  expect(await rotate("--resume")).toMatchObject(OK);
+  expect(mesh.registry.trustBundle).toEqual([root]);
 });
 
 test("an offline root key stays offline, and a signed CSR becomes the new CA", async () => {
   const [old, next] = [`${mesh.directory}/old.pem`, `${mesh.directory}/next.pem`];
+  await rotate();
+  await untilStored();
   await mesh.ca("move-root-key", old);
   expect((await rotate()).err).toContain("--root-key-out");
   expect((await rotate("--root-key-out", old)).err).toContain("choose a new file");
   expect(await rotate("--root-key-out", next)).toMatchObject(OK);
   await untilStored();
   expect(mesh.read("server/ca/root.pem")).not.toContain("PRIVATE");
+  expect((await mesh.run("audit")).out).toContain("remove the root key from the store");
   expect(await mesh.ca("renew", "--root-key", next)).toMatchObject(OK);
 
   const root = opensslCa(mesh.directory);

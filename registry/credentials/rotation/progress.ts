@@ -33,6 +33,7 @@ export async function progressOf(
     caSha256: sha256OfCertificate(record.rootPem) ?? "",
     nextSha256: record.next && sha256OfCertificate(record.next.root.certificatePem),
     phase: record.phase,
+    isPaused: record.isPaused === true,
     hostCount: hosts.length,
     lagging: hosts
       .filter(({ name }) => !confirmed.has(name))

@@ -15,7 +15,7 @@ import type { OtherServers } from "../../peers/other-servers.ts";
 import type { Hub } from "../../push/hub.ts";
 import type { Store } from "../../store/store.ts";
 import { progressOf } from "./progress.ts";
-import { abort, advance, skip, start, type Transition } from "./roots-record.ts";
+import { abort, advance, resume, skip, start, type Transition } from "./roots-record.ts";
 import type { SharedRoots } from "./shared-roots.ts";
 
 const POLL_MS = { rotating: 500, idle: 5_000 };
@@ -104,7 +104,7 @@ export class RootRotation {
       if (!transition.ok) return transition;
       const isStored = await this.#commit(
         transition.value,
-        request.action === "start" && request.isCompromised,
+        request.action === "start" && request.mode === "compromised",
       );
       return isStored
         ? ok(undefined)
@@ -117,10 +117,9 @@ export class RootRotation {
     const deps = { issuer, nowMs: clock.wallMs() };
     if (request.action === "abort") return abort(roots.record, deps);
     if (request.action === "skip") return skip(roots.record, request.hosts);
+    if (request.action !== "start") return resume(roots.record);
     const refusal = await this.#refusalOf(request.ca);
-    return refusal === undefined
-      ? start(roots.record, request.ca, request.isCompromised, deps)
-      : err(refusal);
+    return refusal === undefined ? start(roots.record, request, deps) : err(refusal);
   }
 
   async #refusalOf({ root, intermediate }: Ca): Promise<string | undefined> {
@@ -169,7 +168,7 @@ export class RootRotation {
       await this.#commit({ record: moved, action: "remove the root key from the store" });
       return;
     }
-    if (phase === undefined) return;
+    if (phase === undefined || record.isPaused) return;
     const { lagging, laggingServers } = await this.status();
     if (laggingServers.length > 0 || lagging.some(({ isSkipped }) => !isSkipped)) return;
     if (this.#confirmed?.sequence !== sequence) this.#confirmed = { sequence, atMs: clock.nowMs() };

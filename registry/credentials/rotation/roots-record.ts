@@ -6,7 +6,11 @@
 //                 v            v
 //   done <--- withdraw <---- revert
 import { X509Certificate } from "node:crypto";
-import { type RotationPhase, SKIPPED_HOSTS_MAX } from "../../../agent/api/operator/rotation.ts";
+import {
+  type RotationPhase,
+  type RotationRequest,
+  SKIPPED_HOSTS_MAX,
+} from "../../../agent/api/operator/rotation.ts";
 import {
   FORMER_ROOTS_MAX,
   type RetiredRoot,
@@ -29,6 +33,8 @@ export interface RootsRecord {
   readonly phase?: RotationPhase | undefined;
   /** Wall time at which the phase began. */
   readonly sinceMs?: number;
+  /** The phase lasts until an operator resumes it. */
+  readonly isPaused?: boolean;
   readonly skipped?: readonly string[];
   /** Both oldest first. `withdrawn` has the new roots of aborted rotations, in PEM. */
   readonly retired: readonly RetiredRoot[];
@@ -49,12 +55,11 @@ interface TransitionDeps {
 
 export async function start(
   record: RootsRecord,
-  ca: Ca,
-  isCompromised: boolean,
+  { ca, mode }: Extract<RotationRequest, { action: "start" }>,
   deps: TransitionDeps,
 ): Promise<Result<Transition, string>> {
   const { certificatePem } = ca.root;
-  if (record.phase !== undefined && !isCompromised)
+  if (record.phase !== undefined && mode !== "compromised")
     return err(
       "a rotation is running: run `meshctl ca rotate --resume`, or `meshctl ca rotate --abort`",
     );
@@ -62,7 +67,8 @@ export async function start(
     return err(
       "the mesh has or had this root: give a new root. `meshctl ca import` replaces only the intermediate",
     );
-  if (!isCompromised) return ok(enter("distribute", { ...record, next: ca, skipped: [] }, deps));
+  if (mode !== "compromised")
+    return ok(enter("distribute", { ...record, next: ca, skipped: [] }, deps, mode === "paused"));
   const replaced = await withRoot(withoutNext(record), ca, true, deps);
   const exposed = [
     ...replaced.retired.flatMap(({ rootPem, certificates }) => [rootPem, ...certificates]),
@@ -72,7 +78,7 @@ export async function start(
   if (certificatesOf(ca).some((pem) => exposed.includes(publicKeyOf(pem))))
     return err("the new chain has a key of an earlier chain: give a chain whose keys are all new");
   return ok({
-    record: enter(undefined, replaced, deps).record,
+    record: enter(undefined, { ...replaced, skipped: [] }, deps).record,
     action: `rotate root CA: replace the compromised root by ${sha256OfCertificate(certificatePem)}, and revoke all join tokens`,
   });
 }
@@ -108,18 +114,24 @@ export function skip(record: RootsRecord, hosts: readonly string[]): Result<Tran
   return ok({ record: { ...record, skipped }, action: `rotate root CA: skip ${hosts.join(", ")}` });
 }
 
+export const resume = (record: RootsRecord): Result<Transition, string> =>
+  record.isPaused
+    ? ok({ record: { ...record, isPaused: false }, action: "rotate root CA: resume" })
+    : err("no rotation is paused: see `meshctl ca rotate --status`");
+
 const NOT_RUNNING = "no rotation is running: see `meshctl ca rotate --status`";
 
 function enter(
   phase: RotationPhase | undefined,
   record: RootsRecord,
   { nowMs }: TransitionDeps,
+  isPaused = false,
 ): Transition {
   // The time exceeds any number that a restore has lost.
   const sequence = Math.max(record.sequence + 1, Math.floor(nowMs));
   const roots = [record.rootPem, record.next?.root.certificatePem ?? []].flat();
   return {
-    record: { ...record, sequence, phase, sinceMs: nowMs },
+    record: { ...record, sequence, phase, isPaused, sinceMs: nowMs },
     action: `rotate root CA: phase ${phase}, trusting ${roots.map(sha256OfCertificate).join(" and ")}`,
   };
 }

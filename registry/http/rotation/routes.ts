@@ -27,12 +27,16 @@ const ca = z.strictObject({
   }),
 });
 const request: z.ZodType<RotationRequest> = z.discriminatedUnion("action", [
-  z.strictObject({ action: z.literal("start"), ca, isCompromised: z.boolean() }),
+  z.strictObject({
+    action: z.literal("start"),
+    ca,
+    mode: z.enum(["planned", "paused", "compromised"]),
+  }),
   z.strictObject({
     action: z.literal("skip"),
     hosts: z.array(z.string().refine(isHostName)).min(1).max(SKIPPED_HOSTS_MAX),
   }),
-  z.strictObject({ action: z.literal("abort") }),
+  z.strictObject({ action: z.enum(["abort", "resume"]) }),
 ]);
 
 export const rotationRoutes = ({ rotation }: RotationRoutesDeps) =>

@@ -135,6 +135,7 @@ async function rotateWith(actions: Record<string, () => Promise<unknown>>, ...wo
   const ran = rotate(...words);
   for (const [phase, action, seen] of before) {
     await eventually(`phase ${phase} begins`, () => count(phase) > seen, 90_000);
+    if (phase === "distribute") await Bun.sleep(2_000); // the command awaits its first response
     await action();
   }
   return ran;

@@ -22,7 +22,7 @@ argument_specs:
       mesh_server_cacerts:
         type: str
         default: ""
-        description: A local directory in the layout of Istio's cacerts. The role imports it. Set it before the server's first start.
+        description: A local directory in the layout of Istio's cacerts. The role imports it. On a running mesh, first change the root with meshctl ca rotate.
       mesh_server_consul_token:
         type: str
         default: ""
