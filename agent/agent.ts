@@ -171,6 +171,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
       slots,
       sendHeartbeats: (plan) => threads.sendHeartbeats(plan),
       onChange: () => threads.hostsChanged(),
+      onAnnouncement: (text, forward) => control()?.announcements.receive(text, forward),
     },
   );
   const host: HostComponents = makeHostComponents(options, {

@@ -13,6 +13,7 @@ const PROGRAMS: Programs = {
   checkServer: async (options) => (await import("../registry/main.ts")).loadServerConfig(options),
   rotateSecret: async (options) => (await import("../registry/main.ts")).rotateSecret(options),
   migrate: async (options) => (await import("../registry/main.ts")).migrateServer(options),
+  backups: async () => (await import("../registry/main.ts")).openBackups(),
   ca: async (options) => (await import("../registry/main.ts")).openCa(options),
   join: async (token, stateDir, choice) => {
     const { joinHost } = await import("../agent/control/identity/join.ts");

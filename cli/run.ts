@@ -27,6 +27,7 @@ import { addContainers } from "./commands/host/containers.ts";
 import { addJoin } from "./commands/host/join.ts";
 import { addLeave } from "./commands/host/leave.ts";
 import { addMembers } from "./commands/host/members.ts";
+import { addReconnect } from "./commands/host/reconnect.ts";
 import { addRedirect } from "./commands/host/redirect.ts";
 import { addRenew } from "./commands/host/renew.ts";
 import { addUpgrade } from "./commands/host/upgrade.ts";
@@ -73,7 +74,7 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
   "Observe traffic": [addDashboard, addStat, addEdges, addQuota, addTop, addTap, addLogs],
   Troubleshoot: [addStatus, addCheck, addExplain, addConfig, addMembers],
   "Manage hosts": [addHost, addGrant, addUpgrade],
-  "Run this host": [addAgent, addRedirect, addRenew, addContainers, addLeave],
+  "Run this host": [addAgent, addRedirect, addRenew, addReconnect, addContainers, addLeave],
   "Manage access": [addContext, addWhoami, addLogout, addOperator, addOidc, addCa, addAudit],
   Other: [addVersion, addCompletion],
 };

@@ -43,6 +43,8 @@ export interface ServerOptions {
   readonly consulCaFile?: string;
   /** YAML file that lists the discovery sources (platforms) to watch. */
   readonly sources?: string;
+  /** All given options, as the lines of an options file. A backup stores them. */
+  readonly optionLines?: readonly string[];
   readonly logLevel?: LogLevel;
 }
 
@@ -109,6 +111,7 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
   return {
     stateDir: options.stateDir,
     pluginDir: options.pluginDir,
+    optionLines: options.optionLines,
     logDir: process.env["LOGS_DIRECTORY"]?.split(":")[0], // systemd.exec(5)
     listen,
     advertise,
@@ -151,6 +154,23 @@ export async function rotateSecret(options: ServerOptions): Promise<string> {
   const restoreIds = switchToOwnerOf(stateDir);
   await rotateMeshSecret({ stateDir, consul }, commandDeps()).finally(restoreIds);
   return resolve(stateDir, MESH_SECRET_FILE);
+}
+
+/** The parts of `meshctl server backup` and `restore` that run in the command's own process. */
+export async function openBackups() {
+  const { createKey, readBackup, writeBackup } = await import("./backup/backup-file.ts");
+  const { restoreState } = await import("./backup/restore-state.ts");
+  const read = async (file: string, identityFile: string) => {
+    const archive = await readBackup(file, identityFile);
+    const restore = (options: ServerOptions): Promise<boolean> => {
+      const { stateDir } = options;
+      const consul = options.registry === "consul" ? consulOf(options) : undefined;
+      const restoreIds = switchToOwnerOf(stateDir);
+      return restoreState(archive, { stateDir, consul }, commandDeps()).finally(restoreIds);
+    };
+    return { summary: archive.summary, restore };
+  };
+  return { createKey, read, write: writeBackup };
 }
 
 function commandDeps(): RegistryDeps {

@@ -24,6 +24,8 @@ import { ExportSwitch } from "./audit/export-switch.ts";
 import { SignedLogs } from "./audit/signed-logs.ts";
 import { Logins } from "./auth/logins.ts";
 import { SessionStore } from "./auth/session-store.ts";
+import { type BackupConfig, backupRoutes } from "./backup/routes.ts";
+import { suspendAccess } from "./backup/suspension.ts";
 import { CaFiles } from "./ca/ca-files.ts";
 import { Issuer, LEAF_LIFETIME_MS, type ServerCredentials } from "./ca/issuer.ts";
 import type { ConsulCatalogLink } from "./catalog/consul.ts";
@@ -69,6 +71,7 @@ import { SecretCipher } from "./keys/secret-cipher.ts";
 import { metricsRoutes } from "./metrics/routes.ts";
 import { ServerMeter } from "./metrics/server-meter.ts";
 import { EMPTY_MESH_INDEX } from "./model/mesh-index.ts";
+import { Announcer } from "./peers/announcer.ts";
 import { OtherServers } from "./peers/other-servers.ts";
 import { ServerPresence } from "./peers/server-presence.ts";
 import type { AdmissionRequest } from "./plugins/admission.ts";
@@ -97,8 +100,7 @@ import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
 /** Interval at which to check the gossip keys. */
 const CHECK_MS = 5_000;
 
-export interface RegistryConfig {
-  readonly stateDir: string;
+export interface RegistryConfig extends BackupConfig {
   /** The directory of file sinks for audit records. Default: `log` in the state directory. */
   readonly logDir?: string | undefined;
   readonly listen: { readonly address: string; readonly port: number };
@@ -213,7 +215,10 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     let rollouts: RolloutController | undefined;
     const receipts = new Receipts(meshKeys.receipts);
     const hub: Hub = new Hub({
-      receiptFor: (position) => receipts.issue(position),
+      receiptFor: (position, digest, host) => {
+        const record = hub.recordOf(host);
+        return record && receipts.issue(position, digest, record);
+      },
       onReceipt: (receipt) => {
         const position = receipts.open(receipt);
         if (position !== undefined) void store.expectAtLeast(position);
@@ -287,7 +292,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       { deferMaxMs: (certificateLifetimeMs ?? LEAF_LIFETIME_MS) + returnGraceMs },
       {
         ...deps,
-        hosts: () => hub.latest?.hosts ?? [],
+        hosts: () => (hub.isRestorePending ? [] : (hub.latest?.hosts ?? [])),
         connected: () => hub.connectedHosts,
         seenByOthers: async () => (await catalogLink?.seenByOthers()) ?? [],
         members: () => gossip?.members ?? [],
@@ -361,7 +366,32 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     );
     const localAccess = createLocalAccess(stateFiles);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
+    const announcer = new Announcer({
+      ...deps,
+      signer,
+      issuer,
+      ownUrls: () => names.urls(port),
+      disconnectedHosts: async () => {
+        const elsewhere = await catalogLink?.seenByOthers();
+        return (hub.latest?.hosts ?? []).filter(
+          ({ name }) => !hub.sessionOf(name) && !elsewhere?.has(name),
+        );
+      },
+      request: async (address, text) => gossip?.announce(address, text),
+    });
     const app = createApp({
+      backupRoutes: backupRoutes(config, {
+        store,
+        mesh,
+        hub,
+        cipher,
+        announcer,
+        clock,
+        issuer,
+        receipts,
+        hostAddresses,
+        localSha256: localAccess.sha256,
+      }),
       store,
       mesh,
       hub,
@@ -547,6 +577,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     });
     if (config.consul !== undefined) duplicates.start();
     absent.start();
+    if (gossip !== undefined) announcer.start();
     mesh.onPublished = async () => auditExport.update(await store.state());
     await mesh.onPublished();
     return {
@@ -578,6 +609,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         addresses?.stop();
         duplicates.stop();
         absent.stop();
+        announcer.stop();
         await quotas.close();
         await presence.stop();
         await sources.stop();
@@ -660,9 +692,11 @@ async function openStore(
   const epoch = Math.floor(deps.clock.wallMs() / 1000);
   const replaceEpoch = config.isNewEpoch ?? false;
   const { stateDir, consul } = config;
-  if (consul === undefined) return openEmbeddedStore({ stateDir, epoch, replaceEpoch });
+  const onNewEpoch = suspendAccess(new SecretCipher(keys.secrets));
+  const options = { stateDir, epoch, replaceEpoch, onNewEpoch };
+  if (consul === undefined) return openEmbeddedStore(options);
   const { openConsulStore } = await import("./store/open-consul.ts");
-  return openConsulStore({ ...consul, stateDir, epoch, replaceEpoch, sealKey: keys.store }, deps);
+  return openConsulStore({ ...consul, ...options, sealKey: keys.store }, deps);
 }
 
 /** Stores each host's address as seen from its session. */

@@ -28,6 +28,7 @@ import { CertificateRenewer } from "./identity/certificate-renewer.ts";
 import { PkiCertificateMaker } from "./identity/csr.ts";
 import { GatewaySecrets } from "./identity/gateway-secrets.ts";
 import { DiskIdentityFiles } from "./identity/identity-files.ts";
+import { Announcements } from "./session/announcements.ts";
 import { EdgeReporter } from "./session/edge-reporter.ts";
 import type { QuotaAccess } from "./session/quota-client.ts";
 import { RolloutReporter } from "./session/rollout-reporter.ts";
@@ -94,6 +95,7 @@ export interface Control {
   readonly identities: CertificateRenewer;
   readonly applier: ConfigApplier;
   readonly session: ServerSession;
+  readonly announcements: Announcements;
   /** For one-off requests to the config server. */
   readonly client: ServerClient;
   readonly trust: TrustBundle;
@@ -175,6 +177,9 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   });
   const credentials = new GatewaySecrets(deps);
   let capabilities: readonly string[] = []; // loaded below, before the session starts
+  // Loaded lazily, to keep ASN.1 out of startup.
+  const verifySigned: SessionDeps["verifySigned"] = async (signed) =>
+    (await import("../pki/server-signature.ts")).verifySigned(signed, trust, deps.clock.wallMs());
   const session: ServerSession = new ServerSession(
     {
       host: host.host,
@@ -202,13 +207,16 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
             deps.log.error("cannot update the roots", { cause: String(cause) }),
           ),
       onRemoved: () => recordRemoval(files, host),
-      // Loaded lazily, to keep ASN.1 out of startup.
-      verifySigned: async (signed) =>
-        (await import("../pki/server-signature.ts")).verifySigned(
-          signed,
-          trust,
-          deps.clock.wallMs(),
-        ),
+      verifySigned,
+      onRestorePending: (server) =>
+        void import("./session/restore-evidence.ts")
+          .then(({ sendEvidence }) => sendEvidence(server, { applier, tls }))
+          .catch((cause: unknown) =>
+            deps.log.warn("cannot send evidence to the restored server; will retry", {
+              server,
+              cause: String(cause),
+            }),
+          ),
     },
   );
   const addresses = new OwnAddresses({
@@ -251,6 +259,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     identities,
     applier,
     session,
+    announcements: new Announcements({ ...deps, session, choice, trust, verifySigned }),
     client,
     trust,
     stop: async () => {

@@ -48,6 +48,10 @@ export class AdminClient {
     return this.#request("PUT", ADMIN_PATHS.renew);
   }
 
+  reconnect(url: string): Promise<unknown> {
+    return this.#request("PUT", `${ADMIN_PATHS.reconnect}?${new URLSearchParams({ url })}`);
+  }
+
   /** Resolves to the new process's id once it serves. */
   upgrade(): Promise<{ readonly pid: number }> {
     return this.#request("PUT", ADMIN_PATHS.upgrade, UPGRADE_TIMEOUT_MS);

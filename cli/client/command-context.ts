@@ -1,12 +1,20 @@
 // The context that every command receives, and the options that many share.
 import { type Command, Option } from "commander";
-import { messageOf } from "../../agent/base/errors.ts";
+import { codeOf, messageOf } from "../../agent/base/errors.ts";
 import type { Terminal } from "../base/terminal.ts";
 import { alternatives } from "../help/help.ts";
 import type { Programs } from "../options/programs.ts";
 import { FORMATS, type Format, parseFormat } from "../output/output.ts";
-import { type Context, chooseContext, contextsFile, replaceRoot } from "./contexts.ts";
+import {
+  type Context,
+  chooseContext,
+  contextName,
+  contextsFile,
+  replaceRoot,
+  updateContext,
+} from "./contexts.ts";
 import { ServerClient } from "./server-client.ts";
+import { parseServerUrl } from "./server-connection.ts";
 
 export interface CommandContext {
   readonly terminal: Terminal;
@@ -35,8 +43,29 @@ export function contextOf({ terminal }: CommandContext, { context }: ServerOptio
   };
   return { ...chosen, storeRoot };
 }
-export const clientOf = (cli: CommandContext, options: ServerOptions): ServerClient =>
-  new ServerClient(contextOf(cli, options), (text) => cli.terminal.err(text));
+
+/** The client stores the servers' URLs in its context, which therefore follows a planned move. */
+export function clientOf(cli: CommandContext, options: ServerOptions): ServerClient {
+  const { env } = cli.terminal;
+  const context = contextOf(cli, options);
+  const name = contextName(env, options.context) ?? "";
+  const client = new ServerClient(context, (text) => cli.terminal.err(text));
+  client.fallbacks = context.advertised ?? [];
+  client.onServers = (url, advertised) => {
+    // A server that the mesh still lists is only down, and stays the context's choice.
+    const own = parseServerUrl(context.server).origin;
+    const hasMoved = url.origin !== own && !advertised.includes(own);
+    try {
+      updateContext(contextsFile(env), name, {
+        advertised,
+        ...(hasMoved && { server: url.origin }),
+      });
+    } catch (error) {
+      if (codeOf(error) === undefined) throw error; // a read-only file must not fail the command
+    }
+  };
+  return client;
+}
 
 export interface OutputOptions {
   readonly output: Format;

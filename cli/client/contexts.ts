@@ -6,6 +6,7 @@ import { mkdirSync, readFileSync, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";
 import { LOCAL_ACCESS_FILE } from "../../agent/api/operator/operator-api.ts";
+import { isUrlList } from "../../agent/api/session/server-list.ts";
 import { codeOf } from "../../agent/base/errors.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
@@ -13,6 +14,8 @@ import { CommandFailure, usage } from "../base/failure.ts";
 export interface Context {
   /** https URL of the config server. */
   readonly server: string;
+  /** The URLs that the mesh's servers last advertised. Commands try them if `server` fails. */
+  readonly advertised?: readonly string[];
   /** The mesh's root certificate. */
   readonly caPem: string;
   /** The operator's secret. */
@@ -84,6 +87,7 @@ const isContext = (value: unknown): value is Context =>
   value !== null &&
   "server" in value &&
   typeof value.server === "string" &&
+  (!("advertised" in value) || isUrlList(value.advertised)) &&
   "caPem" in value &&
   typeof value.caPem === "string" &&
   "token" in value &&
@@ -103,6 +107,15 @@ export function replaceRoot(file: string, before: string, caPem: string): void {
 export function writeContext(file: string, name: string, context: Context): void {
   const { contexts } = readContexts(file);
   writeContexts(file, { current: name, contexts: { ...contexts, [name]: context } });
+}
+
+/** Changes fields of a stored context. It writes the file only if they differ. */
+export function updateContext(file: string, name: string, fields: Partial<Context>): void {
+  const { current, contexts } = readContexts(file);
+  const before = contexts[name];
+  const after = before && { ...before, ...fields };
+  if (after !== undefined && JSON.stringify(after) !== JSON.stringify(before))
+    writeContexts(file, { current, contexts: { ...contexts, [name]: after } });
 }
 
 export function writeContexts(file: string, contexts: Contexts): void {

@@ -3,6 +3,7 @@
 // or unreachable peer separately.
 import type { Duplex } from "node:stream";
 import { EXPIRES_FIELD } from "../../agent/api/operator/operator-api.ts";
+import { RESTORE_FIELD, SERVERS_FIELD } from "../../agent/api/operator/restore.ts";
 import { httpRequest } from "../../agent/io/http-client.ts";
 
 export const RESPONSE_BYTES_MAX = 268_435_456;
@@ -21,6 +22,9 @@ export interface HttpResponse {
   readonly date?: string;
   /** EXPIRES_FIELD, as sent. */
   readonly operatorExpires?: string;
+  /** From SERVERS_FIELD. */
+  readonly servers?: readonly string[];
+  readonly isRestorePending?: true;
 }
 
 /**
@@ -39,10 +43,12 @@ export async function exchange(
       { peer: { connection: stream }, method, path, headers: fields, body },
       { timeoutMs, bytesMax: RESPONSE_BYTES_MAX },
     );
-    const { date, [EXPIRES_FIELD]: expires } = response.headers;
+    const { date, [EXPIRES_FIELD]: expires, [SERVERS_FIELD]: servers } = response.headers;
     return {
       status: response.status,
       body: response.body.toString("utf8"),
+      ...(typeof servers === "string" ? { servers: servers.split(" ") } : {}),
+      ...(RESTORE_FIELD in response.headers ? { isRestorePending: true } : {}),
       ...(date === undefined ? {} : { date }),
       ...(typeof expires === "string" ? { operatorExpires: expires } : {}),
     };

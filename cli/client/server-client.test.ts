@@ -206,6 +206,7 @@ test("status of an empty mesh suggests the next step, and prints JSON on request
 test("an unreachable server is reported with its address", async () => {
   const contexts = JSON.parse(readFileSync(env.IRONMESH_CONFIG, "utf8"));
   contexts.contexts.test.server = "https://127.0.0.1:1";
+  contexts.contexts.test.advertised = ["https://127.0.0.1:2"];
   const file = join(directory, "away.json");
   writeFileSync(file, JSON.stringify(contexts), { mode: 0o600 });
   const ran = await runMeshctl(["get", "all"], { env: { IRONMESH_CONFIG: file } });

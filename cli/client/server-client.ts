@@ -1,6 +1,7 @@
 // Client for the config server's operator API (agent/api/operator/operator-api.ts). Every failure
 // includes a remedy.
 
+import type { TLSSocket } from "node:tls";
 import type {
   RolloutRequest,
   RolloutStatus,
@@ -55,6 +56,14 @@ import {
 } from "../../agent/api/operator/operator-api.ts";
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
 import type { QuotasQuery, QuotasResponse } from "../../agent/api/operator/quotas.ts";
+import {
+  BACKUP_BYTES_MAX,
+  BACKUP_PATH,
+  type ConfirmRequest,
+  RESTORE_PATH,
+  RESTORE_PENDING,
+  type RestoreReview,
+} from "../../agent/api/operator/restore.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import {
   ROTATION_PATH,
@@ -74,6 +83,7 @@ import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type { GraphView } from "../../agent/api/session/edges.ts";
 import type { ExplainQuery, ExplainResponse } from "../../agent/api/session/explain.ts";
 import type { MembersResponse } from "../../agent/api/session/gossip.ts";
+import { isUrlList } from "../../agent/api/session/server-list.ts";
 import type { ApiError } from "../../agent/api/session/session.ts";
 import type { TappedCalls, TapRequest, TapResponse } from "../../agent/api/session/taps.ts";
 import type {
@@ -85,12 +95,15 @@ import type {
 } from "../../agent/api/session/upgrades.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import type { Problem } from "../../agent/base/result.ts";
+import { httpRequest } from "../../agent/io/http-client.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Context } from "./contexts.ts";
 import { exchange, type HttpResponse } from "./exchange.ts";
 import { dialServer, parseServerUrl } from "./server-connection.ts";
 
 const RESPONSE_TIMEOUT_MS = 60_000;
+const FALLBACK_TIMEOUT_MS = 3_000;
+const BACKUP_TIMEOUT_MS = 600_000;
 
 /** The server rejected the request with an ApiError. */
 export class Refusal extends CommandFailure {
@@ -124,7 +137,11 @@ export interface ResourceFilter {
 }
 
 export class ServerClient {
-  readonly #url: URL;
+  /** Called after each response with the URL that sent it, and with the servers that it lists. */
+  onServers: ((url: URL, servers: readonly string[]) => void) | undefined;
+  /** URLs for the first request, if the server has moved. Later requests stay with one server. */
+  fallbacks: readonly string[] = [];
+  #url: URL;
   #context: Context;
   readonly #timeoutMs: number | undefined;
   #warn: ((text: string) => void) | undefined;
@@ -142,6 +159,27 @@ export class ServerClient {
 
   get server(): string {
     return this.#url.host;
+  }
+
+  /** The unencrypted archive. This and the next two methods need local access. */
+  async backup(): Promise<Uint8Array> {
+    const connection = await this.#dial();
+    const headers = { host: this.#url.host, authorization: `Bearer ${this.#context.token}` };
+    const { status, body } = await httpRequest(
+      { peer: { connection }, method: "POST", path: BACKUP_PATH, headers, body: "" },
+      { timeoutMs: BACKUP_TIMEOUT_MS, bytesMax: BACKUP_BYTES_MAX },
+    ).finally(() => connection.destroy());
+    return status === 200
+      ? body
+      : parseResponse({ status, body: String(body) }, `POST ${BACKUP_PATH}`);
+  }
+
+  restoreReview(): Promise<RestoreReview> {
+    return this.#call("GET", RESTORE_PATH);
+  }
+
+  confirmRestore(request: ConfirmRequest): Promise<RestoreReview> {
+    return this.#call("POST", RESTORE_PATH, request);
   }
 
   login(): Promise<LoginResponse> {
@@ -392,6 +430,11 @@ export class ServerClient {
 
   async #call<T>(method: string, path: string, body?: unknown): Promise<T> {
     const response = await this.#exchange(method, path, body);
+    if (isUrlList(response.servers)) this.onServers?.(this.#url, response.servers);
+    if (response.isRestorePending) {
+      this.#warn?.(`warning: ${RESTORE_PENDING}`);
+      this.#warn = undefined;
+    }
     if (response.operatorExpires !== undefined) this.#warnOf(response.operatorExpires);
     return parseResponse<T>(response, `${method} ${path}`);
   }
@@ -405,14 +448,31 @@ export class ServerClient {
     this.#warn = undefined;
   }
 
+  /** Throws the first failure if the fallbacks fail too. */
+  async #dial(): Promise<TLSSocket> {
+    const { caPem } = this.#context;
+    const others = this.fallbacks.map(parseServerUrl).filter(({ host }) => host !== this.#url.host);
+    this.fallbacks = [];
+    const onNewRoot = (caPem: string): void => {
+      this.#context = { ...this.#context, caPem };
+      this.#context.storeRoot?.(caPem);
+    };
+    let failure: unknown;
+    for (const url of [this.#url, ...others])
+      try {
+        const timeoutMs = this.#timeoutMs ?? (failure ? FALLBACK_TIMEOUT_MS : undefined);
+        const socket = await dialServer(url, caPem, { timeoutMs, onNewRoot });
+        if (failure) this.#warn?.(`warning: ${this.#url.host} is unavailable; using ${url.host}`);
+        this.#url = url;
+        return socket;
+      } catch (error) {
+        failure ??= error;
+      }
+    throw failure;
+  }
+
   async #exchange(method: string, path: string, body?: unknown): Promise<HttpResponse> {
-    const socket = await dialServer(this.#url, this.#context.caPem, {
-      timeoutMs: this.#timeoutMs,
-      onNewRoot: (caPem) => {
-        this.#context = { ...this.#context, caPem };
-        this.#context.storeRoot?.(caPem);
-      },
-    });
+    const socket = await this.#dial();
     const request = {
       method,
       path,

@@ -69,6 +69,8 @@ interface Identity {
 function readAll(stateDir: string): HostFiles {
   const damaged: string[] = [];
   const host = readJson(join(stateDir, "host.json"), damaged);
+  const learned = readJson(join(stateDir, "servers.json"), []);
+  const movedTo = learned["joinedAtMs"] === host["joinedAtMs"] ? textsIn(learned["movedTo"]) : [];
   const trust = readJson(join(stateDir, "trust.json"), damaged);
   const roots = textsIn(trust["roots"]).flatMap((pem) => certificatesIn(pem));
   const directory = join(stateDir, "identities");
@@ -84,7 +86,7 @@ function readAll(stateDir: string): HostFiles {
   return {
     host: textIn(host["host"]),
     trustDomain: textIn(host["trustDomain"]),
-    servers: textsIn(host["servers"]),
+    servers: movedTo.length > 0 ? movedTo : textsIn(host["servers"]),
     directory: modeOf(stateDir),
     files: ["host.json", "trust.json", ...names.map((name) => `identities/${name}`)].map((name) =>
       modeOf(join(stateDir, name)),

@@ -148,6 +148,7 @@ test("the server's command line overrides its option file, option by option", as
     advertise,
     logLevel: "warn" as const,
     isNewEpoch: false,
+    optionLines: expect.arrayContaining(["advertise b.example", "log-level warn"]),
     registry: "embedded" as const,
   };
   expect(seen).toEqual([

@@ -2,6 +2,7 @@
 // and each is loaded only when it runs. The types are declared here, because cli/ may not import
 // the agent's or the registry's wiring.
 import type { PluginTestReport, Sample } from "../../agent/api/extensions/plugin-samples.ts";
+import type { BackupSummary } from "../../agent/api/operator/restore.ts";
 import type { NewCa } from "../../agent/api/operator/rotation.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem, Result } from "../../agent/base/result.ts";
@@ -22,6 +23,8 @@ export interface ServerOptions {
   readonly consulTokenFile?: string;
   readonly consulCaFile?: string;
   readonly sources?: string;
+  /** All given options, as the lines of an options file. A backup stores them. */
+  readonly optionLines?: readonly string[];
   readonly logLevel?: "error" | "warn" | "info" | "debug";
 }
 
@@ -52,6 +55,19 @@ interface CaCommands {
   createNewCa(rootKeyFile: string | undefined, isRootKeyOnline: boolean): Promise<CheckedCa>;
   moveRootKey(file: string): void;
   renew(rootKeyFile: string): Promise<InstalledIntermediate>;
+}
+
+/** See registry/backup/backup-file.ts and restore-state.ts. */
+interface Backups {
+  createKey(): Promise<{ readonly recipient: string; readonly identityText: string }>;
+  write(file: string, recipients: readonly string[], archive: Uint8Array): Promise<BackupSummary>;
+  read(
+    file: string,
+    identityFile: string,
+  ): Promise<{
+    readonly summary: BackupSummary;
+    restore(options: ServerOptions): Promise<boolean>;
+  }>;
 }
 
 export type JoinOutcome =
@@ -104,6 +120,7 @@ export interface Programs {
   rotateSecret(options: ServerOptions): Promise<string>;
   /** Moves the mesh's state from the embedded store to Consul. */
   migrate(options: ServerOptions): Promise<MigrationResult>;
+  backups(): Promise<Backups>;
   ca(options: ServerOptions): Promise<CaCommands>;
   /** `choice` is for group tokens: see NameChoice in agent/control/identity/join.ts. */
   join(

@@ -57,6 +57,7 @@ function mergeOptions(command: Command): ServerOptions {
   refuseStrayConsulOptions(options);
   return {
     ...options,
+    optionLines: linesOf(command, { ...options, certificateLifetime, returnGrace }),
     isNewEpoch: newEpoch === true,
     ...(certificateLifetime === undefined
       ? {}
@@ -73,6 +74,15 @@ export const typedLines = (command: Command): readonly string[] =>
     const values: readonly unknown[] = [command.getOptionValue(name)].flat();
     return values.map((value) => (value === true ? option.name() : `${option.name()} ${value}`));
   });
+
+/** The values that differ from their defaults, as lines of an options file. */
+const linesOf = (command: Command, values: Readonly<Record<string, unknown>>): readonly string[] =>
+  command.options.flatMap((option) =>
+    [values[option.attributeName()] ?? []]
+      .flat()
+      .filter((value) => value !== option.defaultValue)
+      .map((value) => `${option.name()} ${value}`),
+  );
 
 /** The options in a file, without defaults. */
 function optionsIn(path: string): Partial<Given> {
@@ -121,7 +131,7 @@ export const addServerOptions = (command: Command): Command =>
     )
     .option(
       "--new-epoch",
-      "start a new epoch after restoring a backup, so that agents accept its older versions",
+      "continue with a store that was restored by other tools; `meshctl server review` comes next",
     )
     .addOption(
       new Option(

@@ -24,17 +24,26 @@ const CONFIG_HEAD = `# Options of the config server, one a line, as \`meshctl se
  * `secret` is a file that the service must be able to read.
  */
 export function installServer(lines: readonly string[], secret: string | undefined): string {
-  preflight(lines);
-  installExecutable();
-  writeMissing(SERVER_FILES);
-  if (!existsSync(SERVER_CONFIG)) installFile(SERVER_CONFIG, configText(lines));
-  runOrFail(AGAIN, "systemd-sysusers", basename(SERVER_SYSUSERS));
-  if (secret !== undefined) refuseSecret(secret);
-  runOrFail(AGAIN, "systemd-tmpfiles", "--create", basename(SERVER_TMPFILES));
+  prepareServer(lines, secret);
+  if (!existsSync(SERVER_CONFIG)) replaceServerConfig(lines);
   runOrFail(AGAIN, "systemctl", "daemon-reload");
   runOrFail(AGAIN, "systemctl", "enable", "--quiet", SERVER_UNIT);
   start();
   return run("systemctl", "show", "--property=StatusText", "--value", SERVER_UNIT).out;
+}
+
+/** Installs the executable, the unit, the user and the state directory. */
+export function prepareServer(lines: readonly string[], secret: string | undefined): void {
+  preflight(lines);
+  installExecutable();
+  writeMissing(SERVER_FILES);
+  runOrFail(AGAIN, "systemd-sysusers", basename(SERVER_SYSUSERS));
+  if (secret !== undefined) refuseSecret(secret);
+  runOrFail(AGAIN, "systemd-tmpfiles", "--create", basename(SERVER_TMPFILES));
+}
+
+export function replaceServerConfig(lines: readonly string[]): void {
+  installFile(SERVER_CONFIG, configText(lines));
 }
 
 const configText = (lines: readonly string[]): string =>

@@ -12,7 +12,7 @@ import type { AccessChange, SealedSecret, Store } from "../store/store.ts";
 import { boundRoles, type OidcUser } from "./oidc-user.ts";
 
 const PREFIX = "login/";
-const PROVIDER = `${PREFIX}provider`;
+export const PROVIDER = `${PREFIX}provider`;
 const SESSION = `${PREFIX}session/`;
 export const USER_SESSIONS_MAX = 2_000;
 /** A further login ends the user's oldest session. */

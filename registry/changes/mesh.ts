@@ -21,7 +21,7 @@ import { isRollout, type RolloutUpdate, withStatuses } from "../model/rollout-st
 import { asSentToAgents, selectionProblems } from "../model/selected-hosts.ts";
 import type { Hub } from "../push/hub.ts";
 import type { MeshSessions } from "../push/mesh-sessions.ts";
-import { isBefore } from "../store/rollback.ts";
+import { isBefore, PENDING_RESTORE } from "../store/rollback.ts";
 import { withRows } from "../store/sorted-rows.ts";
 import type {
   Access,
@@ -520,6 +520,8 @@ export class Mesh {
   async #publish(candidate: Candidate): Promise<void> {
     const { publication } = candidate;
     this.#candidates.markStored(candidate);
+    this.#deps.hub.isRestorePending =
+      (await this.#deps.store.secret(PENDING_RESTORE)) !== undefined;
     this.#deps.hub.publish(publication, await removedForAbsence(publication, this.#deps));
     await this.onPublished?.();
   }

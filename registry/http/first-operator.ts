@@ -15,6 +15,7 @@ import { type StateFiles, storageFaultOf } from "../../agent/io/state-files.ts";
 import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
 import { isExpired } from "../auth/operator-token.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
+import { PENDING_RESTORE } from "../store/rollback.ts";
 import { type OperatorRecord, type Store, StoreDiskFault } from "../store/store.ts";
 import { LOCAL_OPERATOR } from "./require-operator.ts";
 
@@ -76,7 +77,7 @@ async function updateTokenFile(stateDir: string, { store, clock, log }: Deps): P
   }
   const secret = makeSecret();
   const secretSha256 = hashOfSecret(secret);
-  const name = removed?.name ?? FIRST_NAME;
+  const name = removed?.name ?? (await firstNameIn(store));
   writeAtomicSync(draft, `${secret}\n`);
   const changed = await store.changeAccess<"made_by_another_server">((access) => {
     if (removed === undefined && access.operators.some(isValid))
@@ -99,7 +100,10 @@ async function updateTokenFile(stateDir: string, { store, clock, log }: Deps): P
       removeTokens: [],
       user: LOCAL_OPERATOR,
       // A new mesh begins at version 0.
-      actions: operators.length === 0 ? [] : [`replace the token of operator ${name}`],
+      actions:
+        operators.length === 0 && name === FIRST_NAME
+          ? []
+          : [`replace the token of operator ${name}`],
       atMs: nowMs,
     });
   });
@@ -112,6 +116,10 @@ async function updateTokenFile(stateDir: string, { store, clock, log }: Deps): P
   if (operators.length > 0)
     log.warn("created a new operator token; the old one is revoked", { operator: name, file });
 }
+
+/** The name differs after a restore, so that the suspended token can be reinstated. */
+const firstNameIn = async (store: Store): Promise<string> =>
+  (await store.secret(PENDING_RESTORE)) ? `restore-${(await store.position()).epoch}` : FIRST_NAME;
 
 export interface LocalAccessFile {
   readonly sha256: string;

@@ -13,6 +13,7 @@ import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../auth/opera
 import type { SessionRefusal, SessionStore } from "../auth/session-store.ts";
 import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
 import { setQueryOwner } from "../peers/query-owner.ts";
+import { SUSPENDED_ACCESS } from "../store/rollback.ts";
 import type { Store } from "../store/store.ts";
 import { readBody, refuse, tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
@@ -32,6 +33,8 @@ const SESSION_REFUSALS: Readonly<Record<SessionRefusal, string>> = {
   unbound: "you no longer have a role binding",
 };
 const LOG_IN_AGAIN = `with an OpenID provider: \`meshctl login --oidc\`. With a token: ${NEW_OPERATOR_TOKEN}`;
+const AFTER_RESTORE =
+  "a restore suspends all earlier tokens: `meshctl server review` on the server lists them";
 
 type Self = LoginResponse & { readonly roles: readonly Role[] };
 
@@ -84,7 +87,11 @@ async function admit(
   deps: OperatorAuthDeps,
 ): Promise<Response | undefined> {
   const found = await identify(c, deps);
-  if (!found.ok) return refuse(c, 401, "unauthorized", found.error, { hint: LOG_IN_AGAIN });
+  if (!found.ok) {
+    const wasRestored = (await deps.store.secret(SUSPENDED_ACCESS)) !== undefined;
+    const hint = wasRestored ? `${LOG_IN_AGAIN}\n${AFTER_RESTORE}` : LOG_IN_AGAIN;
+    return refuse(c, 401, "unauthorized", found.error, { hint });
+  }
   const { operator, roles } = found.value;
   const need = needOf(c);
   if (need === undefined && !meets(roles, "admin")) return c.notFound();

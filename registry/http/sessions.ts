@@ -3,6 +3,8 @@
 import type { IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
 import { type WebSocket, WebSocketServer } from "ws";
+import { RESTORE_PENDING } from "../../agent/api/operator/restore.ts";
+import { RESTORE_CLOSE_CODE } from "../../agent/api/session/restore.ts";
 import {
   ADDRESSES_HEADER,
   ADDRESSES_MAX,
@@ -80,6 +82,14 @@ export class Sessions {
       return;
     }
     const { peer, remoteAddress } = bindingsOf(socket);
+    if (this.#deps.hub.isRestorePending) {
+      // A close code, because Bun's WebSocket client does not report an HTTP status.
+      this.#server.handleUpgrade(request, socket, head, (ws) => {
+        ws.on("error", () => ws.terminate());
+        ws.close(RESTORE_CLOSE_CODE, RESTORE_PENDING);
+      });
+      return;
+    }
     const host = await hostOf(peer, this.#trustDomain, this.#deps.store);
     if (!host.ok) {
       refuse(socket, 401, "not_a_host", host.error);

@@ -3,9 +3,11 @@
 // the pause share the next push.
 
 import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
+import { RESTORE_PENDING } from "../../agent/api/operator/restore.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { EdgeReport } from "../../agent/api/session/edges.ts";
 import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
+import { RESTORE_CLOSE_CODE } from "../../agent/api/session/restore.ts";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
 import type { StorageReport } from "../../agent/api/session/session.ts";
 import { cloneReason } from "../../agent/api/session/session.ts";
@@ -73,7 +75,7 @@ export interface HubDeps {
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   /** See Receipts. */
-  readonly receiptFor?: (position: Position) => string;
+  readonly receiptFor?: (position: Position, digest: string, host: string) => string | undefined;
   readonly onReceipt?: (receipt: string) => void;
   /** See CloneDetectorDeps. */
   readonly isSilent?: (host: string) => boolean;
@@ -105,6 +107,7 @@ export class Hub {
   #latest: Publication | undefined;
   #publishedAtMs = 0;
   #trust: TrustUpdate | undefined;
+  #isRestorePending = false;
   #servers: ServerList | undefined;
   readonly #handedOver = new Set<string>();
   readonly #batchSigner: BatchSigner;
@@ -123,15 +126,29 @@ export class Hub {
     });
   }
 
+  get isRestorePending(): boolean {
+    return this.#isRestorePending;
+  }
+
+  /** Set it before publishing a version. While it is true, the hub has no sessions. */
+  set isRestorePending(isPending: boolean) {
+    if (isPending && !this.#isRestorePending) this.#deps.log.error(RESTORE_PENDING);
+    this.#isRestorePending = isPending;
+    if (!isPending) return;
+    for (const session of [...this.#waiting, ...this.#sessions.values()])
+      session.close(RESTORE_CLOSE_CODE, RESTORE_PENDING);
+  }
+
   get latest(): Publication | undefined {
     return this.#latest;
   }
 
   /**
    * Registers a new session. A host has only one active session, which clone-detector.ts chooses.
-   * Undefined: the hub is full.
+   * Undefined: the hub is full, or a restore is pending.
    */
   connect(peer: AgentPeer, socket: SessionSocket): AgentSession | undefined {
+    if (this.#isRestorePending) return undefined;
     if (this.#sessions.size + this.#waiting.size >= SESSIONS_MAX) return undefined;
     const session: AgentSession = new AgentSession(peer, {
       ...this.#deps,

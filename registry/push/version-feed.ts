@@ -13,7 +13,7 @@ const PACKS_CHARS_MAX = 65_536;
 export interface FeedDeps {
   readonly batchSigner: BatchSigner;
   /** See Receipts. */
-  readonly receiptFor?: (position: Position) => string;
+  readonly receiptFor?: (position: Position, digest: string, host: string) => string | undefined;
 }
 
 export interface Transfer {
@@ -51,6 +51,7 @@ export class VersionFeed {
    */
   async transfer(position: Position, view: HostView, { pieces, added }: Edit): Promise<Transfer> {
     const { digest } = view;
+    const receipt = this.#deps.receiptFor?.(position, digest, this.#host);
     const leaf = versionLeaf(this.#host, position, digest);
     const {
       proof,
@@ -77,7 +78,7 @@ export class VersionFeed {
         payload,
         signature,
         certificates,
-        receipt: this.#deps.receiptFor?.(position),
+        receipt,
       },
     };
   }

@@ -35,7 +35,7 @@ const UNDO_TRIMMED_MAX = 8;
 type StoredSegment = Segment | { readonly parts: readonly PartName[] };
 
 /** The store from which a migration copies the logs and the undo data. */
-export type AuditOrigin = Pick<Store, "auditSegments" | "audit" | "sealedEdits">;
+export type AuditOrigin = Pick<Store, "auditSegments" | "undoVersions" | "sealedEdits">;
 
 interface AuditDeps {
   readonly consul: ConsulClient;
@@ -97,6 +97,11 @@ export class ConsulAudit implements AuditSegments {
     return value === undefined ? undefined : this.#deps.sealer.open(key, value.value);
   }
 
+  async undoVersions(): Promise<readonly number[]> {
+    const keys = await this.#deps.consul.keysBelow(this.#undoPrefix);
+    return keys.map((key) => Number(key.slice(this.#undoPrefix.length)));
+  }
+
   /** See Store.rewriteSealedEdits(). */
   async rewriteSealedEdits(rewrite: EditsRewrite): Promise<void> {
     const { consul } = this.#deps;
@@ -116,8 +121,7 @@ export class ConsulAudit implements AuditSegments {
       const [head] = await segments.heads([log]);
       await consul.transact([this.#set(this.#key(log, "head"), JSON.stringify(head))]);
     }
-    const versions = new Set((await origin.audit(Infinity)).map(({ version }) => version));
-    await forEachConcurrently([...versions], async (version) => {
+    await forEachConcurrently(await origin.undoVersions(), async (version) => {
       const edits = await origin.sealedEdits(version);
       if (edits !== undefined)
         await consul.transact([this.#set(this.#undoPrefix + padded(version), edits)]);

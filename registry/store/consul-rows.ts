@@ -8,7 +8,7 @@ import type { RowChange } from "./consul-pages.ts";
 import type { MeshTables } from "./consul-tables.ts";
 import {
   type Access,
-  type AccessChange,
+  type AccessRows,
   type Commit,
   DEAD_TOKEN_RETENTION_MS,
   keyOf,
@@ -59,10 +59,11 @@ export const rowsOfMesh = (
 ];
 
 /** Removals first, as above. */
-export const rowsOfAccess = (change: AccessChange): RowChange[] => [
+export const rowsOfAccess = (change: AccessRows): RowChange[] => [
   ...change.removeOperators.map((name): RowChange => ["operator", name, undefined]),
   ...change.putOperators.map((operator): RowChange => ["operator", operator.name, operator]),
   ...change.removeTokens.map((hash): RowChange => ["token", hash, undefined]),
+  ...(change.putTokens ?? []).map((token): RowChange => ["token", token.secretSha256, token]),
   ...(change.removeSecrets ?? []).map((name): RowChange => ["secret", name, undefined]),
   ...(change.putSecrets ?? []).map((secret): RowChange => ["secret", secret.name, secret]),
 ];
@@ -75,3 +76,9 @@ export const forgetDeadTokens = (
   [...tokens.values()]
     .filter(({ expiresAtMs }) => expiresAtMs < nowMs - DEAD_TOKEN_RETENTION_MS)
     .map(({ secretSha256 }) => ["token", secretSha256, undefined]);
+
+export const accessOf = ({ operators, tokens, secrets }: MeshTables): Access => ({
+  operators,
+  secrets,
+  tokens: [...tokens.values()],
+});

@@ -26,10 +26,11 @@ import {
   writeBucket,
 } from "./consul-pages.ts";
 import { ConsulParts, forEachConcurrently } from "./consul-parts.ts";
+import { accessOf, rowsOfAccess } from "./consul-rows.ts";
 import { type MeshTables, tablesOf } from "./consul-tables.ts";
 import { isBefore, laterOf, StoreRolledBack } from "./rollback.ts";
 import { Sealer } from "./seal.ts";
-import { type EditsRewrite, type Position, StoreUnavailable } from "./store.ts";
+import { type EditsRewrite, type OnNewEpoch, type Position, StoreUnavailable } from "./store.ts";
 
 /** The KV prefix of all data of one mesh. */
 export const PREFIX_DEFAULT = "ironmesh";
@@ -49,6 +50,7 @@ export interface ConsulStoreConfig {
   /** Used only if Consul has no state yet, or if `replaceEpoch` marks its state as restored. */
   readonly epoch: number;
   readonly replaceEpoch?: boolean;
+  readonly onNewEpoch?: OnNewEpoch | undefined;
   /** Shared by the mesh's servers; see Sealer. */
   readonly sealKey: Uint8Array;
   /**
@@ -177,6 +179,10 @@ export class ConsulState {
     return withStoreErrors(this.#audit.sealedEdits(version), UNREADABLE_AUDIT);
   }
 
+  undoVersions(): Promise<readonly number[]> {
+    return withStoreErrors(this.#audit.undoVersions(), UNREADABLE_AUDIT);
+  }
+
   rewriteSealedEdits(rewrite: EditsRewrite): Promise<void> {
     return withStoreErrors(this.#audit.rewriteSealedEdits(rewrite), "the undo data is not updated");
   }
@@ -213,13 +219,21 @@ export class ConsulState {
 
   /** The head is written last, so an interrupted migration changes nothing. */
   async #writeFirst(
-    { epoch, replaceEpoch, first }: ConsulStoreConfig,
+    { epoch, replaceEpoch, onNewEpoch, first }: ConsulStoreConfig,
     hasMesh: boolean,
   ): Promise<boolean> {
     const before = this.#loaded.head;
     const restore = replaceEpoch ? appendOfRestore(before, this.#deps.clock.wallMs()) : undefined;
-    if (hasMesh)
-      return this.#commitHead({ ...before, epoch: Math.max(before.epoch + 1, epoch) }, [], restore);
+    if (hasMesh) {
+      const rows = onNewEpoch
+        ? rowsOfAccess(onNewEpoch(accessOf(this.#loaded.tables), before))
+        : [];
+      return this.#commitHead(
+        { ...before, epoch: Math.max(before.epoch + 1, epoch) },
+        rows,
+        restore,
+      );
+    }
     if (replaceEpoch === true || first === undefined)
       return this.#commitHead({ ...before, epoch }, [], restore);
     const { position, rows, audit } = first();

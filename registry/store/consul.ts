@@ -9,7 +9,7 @@ import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./a
 import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
 import { ConsulExchange } from "./consul-exchange.ts";
 import type { RowChange } from "./consul-pages.ts";
-import { forgetDeadTokens, rowsOfAccess, rowsOfCommit } from "./consul-rows.ts";
+import { accessOf, forgetDeadTokens, rowsOfAccess, rowsOfCommit } from "./consul-rows.ts";
 import { ConsulState, type ConsulStoreConfig, type ConsulStoreDeps } from "./consul-state.ts";
 import type { MeshTables } from "./consul-tables.ts";
 import { planJoins } from "./joins.ts";
@@ -208,6 +208,10 @@ export class ConsulStore implements Store {
     return this.#state.sealedEdits(version);
   }
 
+  undoVersions(): Promise<readonly number[]> {
+    return this.#state.undoVersions();
+  }
+
   rewriteSealedEdits(rewrite: EditsRewrite): Promise<void> {
     return this.#state.rewriteSealedEdits(rewrite);
   }
@@ -232,9 +236,3 @@ const joinsIn = ({ tokens, hosts, hostsByName }: MeshTables, uses: readonly Toke
     host: (name) => hostsByName.get(name),
     sizeOf: (name) => hosts.filter(({ group }) => group?.name === name).length,
   });
-
-const accessOf = ({ operators, tokens, secrets }: MeshTables): Access => ({
-  operators,
-  secrets,
-  tokens: [...tokens.values()],
-});

@@ -96,6 +96,9 @@ test("a mesh migrates to Consul completely, and neither store starts an empty me
   expect(undone.body).toMatchObject({ results: [{ change: "deleted" }] });
   await expect(migrate()).rejects.toThrow("already holds this mesh, at version 3");
   await expect(withServer(false, contents)).rejects.toThrow("this server's mesh is in Consul");
-  // With --new-epoch the embedded store can be used again. Only its audit log has changed.
-  expect((await withServer(false, contents, true)).slice(0, 3)).toEqual(before.slice(0, 3));
+  // With --new-epoch the embedded store can be used again. Its credentials are suspended.
+  expect((await withServer(false, contents, true)).slice(0, 2)).toEqual([
+    { ...Object(before[0]), version: 4 },
+    { tokens: [] },
+  ]);
 });

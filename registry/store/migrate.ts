@@ -35,20 +35,8 @@ export async function migrateToConsul(
   const { stateDir, epoch, url } = options;
   const embedded = openSqlite(embeddedFile(stateDir), epoch, false); // locked until the end, so that no server changes it meanwhile
   try {
-    const first = await initialStateOf(embedded);
-    let hasMoved = false;
-    const initialState = (): InitialState => {
-      hasMoved = true;
-      return first;
-    };
-    const consul = await openConsulStore(
-      { ...options, replaceEpoch: false, first: initialState },
-      deps,
-    );
-    const { resources, hosts, version } = await consul.state();
-    if (hasMoved) await copyQuotas(embedded.quotas, consul.quotas);
-    // A second run completes an interrupted copy.
-    await copyModules(embedded.modules, consul.modules).finally(() => consul.close());
+    const { hasMoved, state } = await copyToConsul(embedded, options, deps);
+    const { resources, hosts, version } = state;
     if (hasMoved) return { version, resources: resources.length, hosts: hosts.length };
     throw errorWithHint(
       `Consul at ${url} already holds this mesh, at version ${version}: nothing was moved`,
@@ -57,6 +45,29 @@ export async function migrateToConsul(
   } finally {
     await embedded.close();
   }
+}
+
+/** If Consul already has this mesh, it copies only the modules. `state` is Consul's state. */
+export async function copyToConsul(
+  embedded: Store,
+  options: Omit<ConsulStoreOptions, "first" | "replaceEpoch">,
+  deps: Omit<ConsulStoreDeps, "consul" | "random">,
+) {
+  const first = await initialStateOf(embedded);
+  let hasMoved = false;
+  const initialState = (): InitialState => {
+    hasMoved = true;
+    return first;
+  };
+  const consul = await openConsulStore(
+    { ...options, replaceEpoch: false, first: initialState },
+    deps,
+  );
+  const state = await consul.state();
+  if (hasMoved) await copyQuotas(embedded.quotas, consul.quotas);
+  // A second run completes an interrupted copy.
+  await copyModules(embedded.modules, consul.modules).finally(() => consul.close());
+  return { hasMoved, state };
 }
 
 async function initialStateOf(store: Store): Promise<InitialState> {

@@ -10,7 +10,7 @@ import { ConsulClient } from "../consul/client.ts";
 import { ConsulStore } from "./consul.ts";
 import { type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul-state.ts";
 import { consulNote, embeddedFile } from "./open-embedded.ts";
-import { type Position, type Store, StoreUnavailable } from "./store.ts";
+import { type OnNewEpoch, type Position, type Store, StoreUnavailable } from "./store.ts";
 
 export interface ConsulAccess {
   /** `http://HOST:PORT` or `https://HOST:PORT`. */
@@ -24,6 +24,7 @@ export interface ConsulStoreOptions extends ConsulAccess {
   readonly stateDir: string;
   readonly epoch: number;
   readonly replaceEpoch: boolean;
+  readonly onNewEpoch?: OnNewEpoch;
   readonly sealKey: Uint8Array;
   /** A mesh to import if Consul has none yet. */
   readonly first?: () => InitialState;
@@ -56,6 +57,7 @@ export async function openConsulStore(
         prefix: PREFIX_DEFAULT,
         epoch,
         replaceEpoch,
+        onNewEpoch: options.onNewEpoch,
         sealKey,
         ...(options.first === undefined
           ? { seen: readSeen(note), first: () => emptyInitialState(options) }

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import { SqliteStore } from "./sqlite.ts";
-import type { Store } from "./store.ts";
+import type { OnNewEpoch, Store } from "./store.ts";
 
 /**
  * The file that records the last version read from Consul. It exists once this server's mesh is in
@@ -22,12 +22,14 @@ export interface EmbeddedOptions {
   readonly stateDir: string;
   readonly epoch: number;
   readonly replaceEpoch: boolean;
+  readonly onNewEpoch?: OnNewEpoch;
 }
 
 export async function openEmbeddedStore({
   stateDir,
   epoch,
   replaceEpoch,
+  onNewEpoch,
 }: EmbeddedOptions): Promise<Store> {
   const note = consulNote(stateDir);
   if (existsSync(note) && !replaceEpoch)
@@ -39,7 +41,7 @@ export async function openEmbeddedStore({
     if (existsSync(join(stateDir, CA_HASH_FILE))) throw lostStore(path, "is missing");
     await create(path, epoch);
   }
-  const store = openSqlite(path, epoch, replaceEpoch);
+  const store = openSqlite(path, epoch, replaceEpoch, onNewEpoch);
   rmSync(note, { force: true });
   return store;
 }
@@ -60,12 +62,17 @@ const lostStore = (path: string, what: string, cause?: unknown): Error =>
   Object.assign(
     new Error(`${path} ${what}, and an empty mesh would lift all policies`, { cause }),
     {
-      hint: `restore the state directory from a backup, and start once with --new-epoch. To start with an empty mesh instead, remove store.sqlite, store.sqlite-wal and ${CA_HASH_FILE}`,
+      hint: `move the state directory away, and run \`meshctl server restore\`. To start with an empty mesh instead, remove store.sqlite, store.sqlite-wal and ${CA_HASH_FILE}`,
     },
   );
 
 /** The file must exist. */
-export function openSqlite(path: string, epoch: number, replaceEpoch: boolean): Store {
+export function openSqlite(
+  path: string,
+  epoch: number,
+  replaceEpoch: boolean,
+  onNewEpoch?: OnNewEpoch,
+): Store {
   const { size } = statSync(path);
   // SQLite would take a file of this size for a new database, and delete its write-ahead log.
   if (size <= 1) throw lostStore(path, "is empty");
@@ -73,7 +80,7 @@ export function openSqlite(path: string, epoch: number, replaceEpoch: boolean): 
   if (size % PAGE_BYTES_MIN !== 0 && !existsSync(`${path}-wal`))
     throw lostStore(path, "is damaged (it ends within a page)");
   try {
-    return new SqliteStore({ path, epoch, replaceEpoch });
+    return new SqliteStore({ path, epoch, replaceEpoch, onNewEpoch });
   } catch (cause) {
     if (String(cause).includes("locked")) {
       const message = `${path} is in use: another meshctl server runs on this state directory; stop it, or choose another --state-dir`;

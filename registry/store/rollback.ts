@@ -3,7 +3,7 @@
 // soon overtake that of the agents, which would then silently lose every newer policy.
 // The evidence is the server's own memory, its state directory, or an agent's receipt.
 import { Sealer } from "./seal.ts";
-import { type Position, StoreUnavailable } from "./store.ts";
+import { type HostRecord, type Position, StoreUnavailable } from "./store.ts";
 
 export const isBefore = (a: Position, b: Position): boolean =>
   a.epoch < b.epoch || (a.epoch === b.epoch && a.version < b.version);
@@ -16,35 +16,43 @@ export class StoreRolledBack extends StoreUnavailable {
   constructor(found: string, { version, epoch }: Position, causes: string) {
     super(
       `${found}, but the mesh has reached version ${version} of epoch ${epoch}: ${causes}`,
-      "restore the newest data; or, to continue with the data that is there, start one server once with --new-epoch, then repeat the lost changes and host removals",
+      "restore the newest data; or, to continue with the data that is there, start one server once with --new-epoch, then run `meshctl server review`",
     );
   }
 }
 
+/** Names of secrets (registry/backup/suspension.ts). While the first exists, hosts get nothing. */
+export const PENDING_RESTORE = "restore/pending";
+export const SUSPENDED_ACCESS = "restore/suspended";
+
 const RECEIPT = "receipt";
 
+/** A version as one host received it. `digest` covers its units. */
+export interface Receipt extends Position {
+  readonly digest: string;
+  readonly host: HostRecord;
+}
+
 /**
- * A receipt is a sealed position that a server sends with each version. Agents return it in their
+ * A server sends a sealed Receipt with each version. Agents return it in their
  * hello. A hostile host therefore cannot stop the servers by claiming a higher version.
  */
 export class Receipts {
   readonly #sealer: Sealer;
-  #last: readonly [Position, string] | undefined;
 
   /** `key`: the store's seal key. */
   constructor(key: Uint8Array) {
     this.#sealer = new Sealer(key);
   }
 
-  issue(position: Position): string {
-    if (this.#last?.[0] !== position)
-      this.#last = [position, this.#sealer.seal(RECEIPT, `${position.epoch}.${position.version}`)];
-    return this.#last[1];
+  issue({ epoch, version }: Position, digest: string, record: HostRecord): string {
+    const { step: _step, ready: _ready, portConflicts: _conflicts, ...host } = record;
+    return this.#sealer.seal(RECEIPT, JSON.stringify({ epoch, version, digest, host }));
   }
 
   /** Undefined: no server of this mesh issued the receipt. */
-  open(receipt: string): Position | undefined {
-    const [epoch, version] = this.#sealer.open(RECEIPT, receipt)?.split(".").map(Number) ?? [];
-    return epoch === undefined || version === undefined ? undefined : { epoch, version };
+  open(receipt: string): Receipt | undefined {
+    const text = this.#sealer.open(RECEIPT, receipt);
+    return text === undefined ? undefined : JSON.parse(text);
   }
 }

@@ -42,11 +42,13 @@ import type {
   TokenUse,
 } from "./store.ts";
 import {
+  type AccessRows,
   DEAD_TOKEN_RETENTION_MS,
   type EditsRewrite,
   hostOfUse,
   keyOf,
   keyText,
+  type OnNewEpoch,
   StoreDiskFault,
   UNDO_CHANGES_MAX,
 } from "./store.ts";
@@ -100,6 +102,7 @@ export class SqliteStore implements Store {
     readonly path: string;
     readonly epoch: number;
     readonly replaceEpoch?: boolean;
+    readonly onNewEpoch?: OnNewEpoch | undefined;
   }) {
     this.#db = new DatabaseSync(config.path);
     try {
@@ -108,7 +111,7 @@ export class SqliteStore implements Store {
       this.#db.exec("pragma synchronous = full");
       const check = this.#one<{ quick_check: string }>("pragma quick_check(1)")?.quick_check;
       if (check !== "ok") throw new Error(`the database is malformed: ${check}`);
-      this.#open(config.epoch, config.replaceEpoch === true);
+      this.#open(config.epoch, config.replaceEpoch === true, config.onNewEpoch);
     } catch (cause) {
       this.#db.close();
       throw cause;
@@ -118,7 +121,7 @@ export class SqliteStore implements Store {
   }
 
   /** Writes nothing to an existing store, so that a server starts on a full disk. */
-  #open(epoch: number, replaceEpoch: boolean): void {
+  #open(epoch: number, replaceEpoch: boolean, onNewEpoch?: OnNewEpoch): void {
     this.#transaction(() => {
       const found = this.#one<{ user_version: number }>("pragma user_version")?.user_version ?? 0;
       const isNew = this.#one("select 1 from sqlite_schema") === undefined;
@@ -133,6 +136,7 @@ export class SqliteStore implements Store {
         this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
       } else if (replaceEpoch) {
         const restored = this.#position();
+        if (onNewEpoch) this.#writeAccess(onNewEpoch(this.#access(), restored));
         this.#run("update position set epoch = max(epoch + 1, ?)", [epoch]);
         this.#append(appendOfRestore(restored, epoch * 1_000), this.#position());
       }
@@ -248,11 +252,7 @@ export class SqliteStore implements Store {
       this.#run("delete from token where expires_at_ms < ?", [
         token.createdAtMs - DEAD_TOKEN_RETENTION_MS,
       ]);
-      this.#run("insert into token values (?, ?, ?, null)", [
-        token.secretSha256,
-        JSON.stringify(token),
-        token.expiresAtMs,
-      ]);
+      this.#insertToken(token);
       if (action === undefined) return;
       const version = this.#position().version + 1;
       this.#record({ user: token.createdBy, actions: [action], atMs: token.createdAtMs }, version);
@@ -320,25 +320,37 @@ export class SqliteStore implements Store {
     const result = this.#transaction((): Result<AccessChange, E> => {
       const computed = compute(this.#access());
       if (!computed.ok) return computed;
-      const { removeOperators, putOperators, removeTokens, actions } = computed.value;
-      for (const name of removeOperators) this.#run("delete from operator where name = ?", [name]);
-      for (const operator of putOperators) {
-        const row = [operator.name, JSON.stringify(operator)];
-        this.#run("insert or replace into operator values (?, ?)", row);
-      }
-      for (const hash of removeTokens)
-        this.#run("delete from token where secret_sha256 = ?", [hash]);
-      const { removeSecrets = [], putSecrets = [] } = computed.value;
-      for (const name of removeSecrets) this.#run("delete from secret where name = ?", [name]);
-      for (const { name, sealed } of putSecrets)
-        this.#run("insert or replace into secret values (?, ?)", [name, sealed]);
-      if (actions.length === 0) return computed;
+      this.#writeAccess(computed.value);
+      if (computed.value.actions.length === 0) return computed;
       const version = this.#position().version + 1;
       this.#record(computed.value, version);
       this.#run("update position set version = ?", [version]);
       return computed;
     });
     return Promise.resolve(result);
+  }
+
+  #writeAccess(rows: AccessRows): void {
+    const { removeOperators, putOperators, removeTokens, putTokens = [] } = rows;
+    for (const name of removeOperators) this.#run("delete from operator where name = ?", [name]);
+    for (const operator of putOperators) {
+      const row = [operator.name, JSON.stringify(operator)];
+      this.#run("insert or replace into operator values (?, ?)", row);
+    }
+    for (const hash of removeTokens) this.#run("delete from token where secret_sha256 = ?", [hash]);
+    for (const token of putTokens) this.#insertToken(token);
+    const { removeSecrets = [], putSecrets = [] } = rows;
+    for (const name of removeSecrets) this.#run("delete from secret where name = ?", [name]);
+    for (const { name, sealed } of putSecrets)
+      this.#run("insert or replace into secret values (?, ?)", [name, sealed]);
+  }
+
+  #insertToken(token: TokenRecord): void {
+    this.#run("insert into token values (?, ?, ?, null)", [
+      token.secretSha256,
+      JSON.stringify(token),
+      token.expiresAtMs,
+    ]);
   }
 
   audit(countMax: number, search: AuditSearch = {}): Promise<readonly LoggedRecord[]> {
@@ -385,6 +397,12 @@ export class SqliteStore implements Store {
   sealedEdits(version: number): Promise<string | undefined> {
     const sql = "select sealed from undo_edits where version = ?";
     return Promise.resolve(this.#one<{ sealed: string }>(sql, version)?.sealed);
+  }
+
+  async undoVersions(): Promise<readonly number[]> {
+    return this.#all<{ version: number }>("select version from undo_edits").map(
+      (row) => row.version,
+    );
   }
 
   async rewriteSealedEdits(rewrite: EditsRewrite): Promise<void> {

@@ -177,15 +177,21 @@ export interface Access {
   /** Sorted by name. */
   readonly secrets: readonly SealedSecret[];
 }
-export interface AccessChange {
+export interface AccessRows {
   readonly putOperators: readonly OperatorRecord[];
   /** By name. */
   readonly removeOperators: readonly string[];
+  /** Unused tokens. */
+  readonly putTokens?: readonly TokenRecord[];
   /** By the hash of their secret. */
   readonly removeTokens: readonly string[];
   readonly putSecrets?: readonly SealedSecret[];
   /** By name. */
   readonly removeSecrets?: readonly string[];
+}
+/** Computes rows that a store writes in the transaction that replaces its epoch. */
+export type OnNewEpoch = (access: Access, restored: Position) => AccessRows;
+export interface AccessChange extends AccessRows {
   readonly user: string;
   /** Audit lines. If there are any, the change creates a version. */
   readonly actions: readonly string[];
@@ -367,6 +373,8 @@ export interface Store {
    * have displaced it.
    */
   sealedEdits(version: number): Promise<string | undefined>;
+  /** The versions that have sealedEdits(). */
+  undoVersions(): Promise<readonly number[]>;
   /** Replaces each retained Commit.sealedEdits. After a rejection, some may be replaced. */
   rewriteSealedEdits(rewrite: EditsRewrite): Promise<void>;
   /**

@@ -11,6 +11,7 @@ import type { JoinResponse, Manifest } from "../../agent/api/session/session.ts"
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
+import { meshctl } from "../../test/support/base/cli-terminal.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
 import {
   apiRequest,
@@ -90,6 +91,17 @@ async function expectRolledBack(server: Registry): Promise<void> {
   expect(storeFailure?.message).toBe(body.error.message);
 }
 
+/** A new epoch suspends the operator's token and holds the hosts back, as a restore does. */
+async function confirm(name: string, server: Registry, host: Credentials): Promise<void> {
+  const asHost = () => apiRequest(server, "GET", "/v1/self", undefined, { host });
+  await eventually("the server denies hosts", async () => (await asHost()).status === 503);
+  expect((await deny(server, "suspended")).status).toBe(401);
+  const where = ["--state-dir", join(root, name)];
+  const [, id = ""] =
+    /confirm (\w{12})/.exec((await meshctl(["server", "review", ...where])).out) ?? [];
+  await meshctl(["server", "confirm", id, "--reinstate", "operator/admin", ...where]);
+}
+
 test("an agent's receipt reveals a restored store.sqlite, and a forged receipt does not", async () => {
   let server = await start("embedded");
   operator = readFileSync(server.operatorTokenFile, "utf8").trim();
@@ -110,6 +122,7 @@ test("an agent's receipt reveals a restored store.sqlite, and a forged receipt d
   await server.close();
 
   server = await start("backup", { isNewEpoch: true });
+  await confirm("backup", server, host);
   expect((await connect(server, host, running)).epoch).toBeGreaterThan(running.epoch);
   expect([await readinessOf(server), (await deny(server, "again")).status]).toEqual([200, 200]);
   await server.close();
@@ -150,9 +163,14 @@ test("running, restarted and rebuilt servers all notice a restored Consul, and o
   await expectRolledBack(rebuilt);
 
   const renewed = await start("stopped", { ...on, isNewEpoch: true });
+  await eventually("open sessions end", () => agent.closed);
+  await confirm("rebuilt", rebuilt, host);
   for (const [i, server] of [renewed, running, rebuilt].entries()) {
     await eventually("the server is ready", async () => (await readinessOf(server)) === 200);
-    expect((await deny(server, `again-${i}`)).status).toBe(200);
+    await eventually(
+      "the server accepts a change",
+      async () => (await deny(server, `again-${i}`)).status === 200,
+    );
   }
   for (const server of [renewed, running, rebuilt]) await server.close();
   await consul.stop();

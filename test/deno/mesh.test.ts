@@ -56,6 +56,10 @@ function underDeno(runtime: string): void {
     expect(suite("security/root-rotation", "operator's CA|--compromised")).toBe(2);
   });
 
+  test("a server is backed up and restored at another address", () => {
+    expect(suite("lifecycle/restore")).toBe(1);
+  });
+
   test("agents and servers send audit records to real collectors", () => {
     expect(suite("observability/audit", "^each collector")).toBe(2);
   });

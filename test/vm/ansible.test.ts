@@ -3,6 +3,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import type { LoginResponse } from "../../agent/api/operator/operator-api.ts";
+import { createKey } from "../../registry/backup/backup-file.ts";
 import { Ansible, changesOf, type Play, sshVariables } from "../ansible/ansible.ts";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
@@ -204,6 +205,30 @@ test.skipIf(!isHere)("an invalid agent configuration is not installed", async ()
     ),
   ).toBe("active\n0");
 });
+
+test.skipIf(!isHere)(
+  "the role schedules backups, and agents follow the server's new address",
+  async () => {
+    const [server, key] = [machine("a"), await createKey()];
+    server.write("root/backup.key", key.identityText);
+    await server.sh("mkdir /srv/saved; touch -d '20 days ago' /srv/saved/mesh-0.backup");
+    const variables = JSON.stringify({
+      mesh_server_backup_recipients: [key.recipient],
+      mesh_server_backup_dir: "/srv/saved",
+      mesh_server_options: ["listen [::]:15011"],
+    });
+    const site = () => play(SITE, "--limit", "store-1", "-e", variables);
+    expect(await site()).toMatchObject({ code: 0 });
+    expect(changesOf(await site())).toEqual([0]);
+    const verify = "meshctl server restore /srv/saved/* --identity /root/backup.key --dry-run";
+    expect(await server.sh(verify)).toContain("option listen [::]:15011");
+    await server.sh("systemctl is-active ironmesh-backup.timer");
+    await eventually("another host uses the new port", async () => {
+      const status = JSON.parse(await machine("b").sh("meshctl status --agent -o json || :"));
+      return status.server.isConnected && status.server.url.endsWith(":15011");
+    });
+  },
+);
 
 test.skipIf(!isHere)("removal leaves no file, rule or user", async () => {
   expectGood(await play(REMOVE, "-e", "mesh_server_purge=true"));

@@ -139,6 +139,8 @@ export const ADMIN_PATHS = {
   names: "/names",
   metrics: "/metrics",
   members: "/members",
+  /** PUT, with the server's new address in `url`. */
+  reconnect: "/reconnect",
   /** GET, with an id behind it: agent/api/session/decisions.ts DecisionResponse. */
   decisions: "/decisions/",
   ready: "/healthz/ready",

@@ -37,7 +37,8 @@ export interface DeltaMessage {
   readonly receipt?: string | undefined;
 }
 
-export const RECEIPT_CHARS_MAX = 128;
+/** A receipt contains the host's grants and labels. */
+export const RECEIPT_CHARS_MAX = 262_144;
 
 /** One signature covers the versions of all hosts in the same push. */
 export interface SignedBatch {

@@ -16,6 +16,7 @@ const SOURCE: AdminSource = {
   setAccessLog: unused,
   setLogLevel: unused,
   renew: unused,
+  reconnect: unused,
   fault: () => "not_allowed",
 };
 

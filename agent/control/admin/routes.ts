@@ -5,6 +5,7 @@ import type { AgentCertificate, AgentStatus, DnsNameStatus } from "../../api/ses
 import { ADMIN_PATHS, ISTIO_METRICS_PATH } from "../../api/session/admin.ts";
 import type { DecisionResponse } from "../../api/session/decisions.ts";
 import type { MembersResponse } from "../../api/session/gossip.ts";
+import { isUrlList } from "../../api/session/server-list.ts";
 import { isLogLevel, type LogLevel } from "../../base/log.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import { PROMETHEUS_TEXT } from "../../observe/metrics/prometheus.ts";
@@ -27,6 +28,8 @@ export interface AdminSource {
   setLogLevel(level: LogLevel, forMs: number): void;
   /** Starts renewal and returns the number of certificates requested. */
   renew(): number;
+  /** Stores a config server's URL, and connects to it. */
+  reconnect(url: string): void;
   /** Fault injection for tests: makes a data thread throw, stall, or stay busy for two seconds. */
   fault(
     thread: number,
@@ -148,6 +151,12 @@ function handleLogLevel(source: AdminSource, params: URLSearchParams): AdminResp
 
 function handlePut(source: AdminSource, { pathname, searchParams }: URL): AdminResponse {
   if (pathname === ADMIN_PATHS.renew) return json({ requested: source.renew() });
+  if (pathname === ADMIN_PATHS.reconnect) {
+    const url = searchParams.get("url") ?? "";
+    if (!isUrlList([url])) return text(400, "url must be https://HOST:PORT\n");
+    source.reconnect(url);
+    return json({ url });
+  }
   if (pathname === ADMIN_PATHS.fault) return handleFault(source, searchParams);
   if (pathname === ADMIN_PATHS.logLevel) return handleLogLevel(source, searchParams);
   if (pathname !== ADMIN_PATHS.accessLog) return text(405, "GET only\n");

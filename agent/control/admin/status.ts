@@ -69,6 +69,7 @@ export function adminSource(options: AgentOptions, deps: StatusDeps): AdminSourc
       if (!options.allowsTestFaults) return "not_allowed";
       return threads.fault(thread, kind) ? "done" : "no_such_thread";
     },
+    reconnect: (url) => control()?.session.moveTo([url]),
     renew: () => control()?.identities.renewAll() ?? 0,
   };
 }

@@ -13,7 +13,7 @@ import type { HeartbeatPorts } from "../../os/udp/heartbeat-sockets.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { HeartbeatEvent } from "../supervisor/thread-messages.ts";
 import { CrossNetworkHosts } from "./cross-network-hosts.ts";
-import type { GossipSession } from "./gossip-session.ts";
+import type { GossipDeps, GossipSession } from "./gossip-session.ts";
 import { type HostHealth, HostHealthTable } from "./host-health.ts";
 import { PoolList } from "./member-list.ts";
 
@@ -23,7 +23,7 @@ export interface GossipPoolConfig {
   readonly address?: string | undefined;
 }
 
-export interface GossipPoolDeps {
+export interface GossipPoolDeps extends Pick<GossipDeps, "onAnnouncement"> {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly random: Random;

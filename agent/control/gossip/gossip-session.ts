@@ -1,7 +1,10 @@
 // A member of the gossip pool, in agents and config servers alike. It connects SWIM (membership/) to sockets (os/), and reports
 // which hosts are down.
+
+import { GOSSIP_PORT } from "../../api/schema/constants.ts";
 import type { AgentWarning } from "../../api/session/admin.ts";
 import { type MemberReport, SERVER_MEMBER } from "../../api/session/gossip.ts";
+import { ANNOUNCEMENT_PREFIX } from "../../api/session/restore.ts";
 import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
@@ -32,6 +35,8 @@ export interface GossipDeps {
   readonly random: Random;
   readonly log: Log;
   readonly heartbeats: HeartbeatEndpoint | undefined;
+  /** See Announcements.receive(). */
+  onAnnouncement?(text: string, forward: () => void): string | undefined;
   /** As in SwimDeps. */
   isCalled?(host: string): boolean;
   /** Called when traffic to that host should stop or resume. */
@@ -46,6 +51,8 @@ const RETRY_MS = 500;
  */
 const HANDOVER_RETRY_MS = 20;
 const HANDOVER_TRIES = 1_500;
+const ANNOUNCEMENT_FANOUT = 4;
+const REPLY_BYTES_MAX = 32;
 
 export class GossipSession {
   readonly #config: GossipConfig;
@@ -95,7 +102,8 @@ export class GossipSession {
       { address, port, hasIpv6, streamBytesMax: STREAM_BYTES_MAX },
       {
         onDatagram: (bytes) => this.#swim.receive(bytes),
-        onRequest: (bytes) => this.#swim.respond(bytes),
+        onRequest: (bytes) =>
+          isAnnouncement(bytes) ? this.#onAnnouncement(bytes) : this.#swim.respond(bytes),
       },
     );
     try {
@@ -150,6 +158,31 @@ export class GossipSession {
           : { clockAheadMs: Math.round(clockAheadMs / 1_000) * 1_000 }),
       }))
       .sort((a, b) => (a.name < b.name ? -1 : 1));
+  }
+
+  /** Sends a server's announcement to an agent. Resolves to its reply, or to undefined. */
+  announce(address: string, text: string): Promise<string | undefined> {
+    return new Promise((resolve) => {
+      if (this.#socket === undefined) return resolve(undefined);
+      this.#socket.request(address, GOSSIP_PORT, Buffer.from(text), (reply) =>
+        resolve(reply && Buffer.from(reply.subarray(0, REPLY_BYTES_MAX)).toString()),
+      );
+    });
+  }
+
+  /** Forwarding reaches the hosts that joined or moved after the server's backup. */
+  #onAnnouncement(bytes: Uint8Array): Uint8Array | undefined {
+    const text = Buffer.from(bytes).toString();
+    const reply = this.#deps.onAnnouncement?.(text.slice(ANNOUNCEMENT_PREFIX.length), () => {
+      const others = this.#swim.members.filter(
+        ({ name }) => name !== SERVER_MEMBER && name !== this.#config.name,
+      );
+      for (let i = 0; i < ANNOUNCEMENT_FANOUT; i++) {
+        const [member] = others.splice(Math.floor(this.#deps.random.unit() * others.length), 1);
+        if (member !== undefined) void this.announce(member.address, text);
+      }
+    });
+    return reply === undefined ? undefined : Buffer.from(reply);
   }
 
   /** Number of other members in the pool. `members` may list fewer. */
@@ -231,3 +264,6 @@ export class GossipSession {
 }
 
 const randomBytes = (count: number): Uint8Array => crypto.getRandomValues(new Uint8Array(count));
+
+const isAnnouncement = (bytes: Uint8Array): boolean =>
+  Buffer.from(bytes.subarray(0, ANNOUNCEMENT_PREFIX.length)).toString() === ANNOUNCEMENT_PREFIX;

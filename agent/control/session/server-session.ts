@@ -15,6 +15,7 @@ import type { DeltaMessage } from "../../api/session/deltas.ts";
 import type { EdgeReport } from "../../api/session/edges.ts";
 import type { MemberChange } from "../../api/session/gossip.ts";
 import type { HostReport } from "../../api/session/host-report.ts";
+import { RESTORE_CLOSE_CODE } from "../../api/session/restore.ts";
 import {
   type AgentMessage,
   CLONE_CLOSE_CODE,
@@ -98,6 +99,8 @@ export interface SessionDeps {
   onConnectFailure?(server: string): void;
   /** Called when the server removes this host from the mesh during a session. */
   onRemoved?: (() => void) | undefined;
+  /** Called with the URL of a server that rejected the session because it was restored. */
+  onRestorePending?(server: string): void;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly random: Random;
@@ -190,6 +193,13 @@ export class ServerSession {
     this.#connect();
   }
 
+  /** Stores a server's new URLs, and connects to the first one. */
+  moveTo(urls: readonly string[]): void {
+    this.#deps.log.info("config server has a new address", { urls });
+    this.#choice.moveTo(urls);
+    this.reconnect();
+  }
+
   /** Returns false if no server is connected. The report is then dropped. */
   report(report: EdgeReport | RolloutReport): boolean {
     const attempt = this.#attempt;
@@ -248,6 +258,7 @@ export class ServerSession {
       },
       onClose: (reason, closed) => {
         if (closed?.code === CLONE_CLOSE_CODE) this.#onRejectedAsClone(attempt, closed.text);
+        if (closed?.code === RESTORE_CLOSE_CODE) this.#deps.onRestorePending?.(server);
         if (closed?.code === NOT_ENTITLED_CLOSE_CODE) this.#deps.onRemoved?.();
         if (this.#attempt === attempt && this.#status.state === "connecting")
           this.#deps.onConnectFailure?.(server);

@@ -39,12 +39,13 @@ export async function openServerChoice(
   { random }: Pick<ChoiceDeps, "random">,
 ): Promise<ServerChoice> {
   const found = await readJson(files, SERVERS_FILE).catch(() => undefined);
-  const stored = (found ?? {}) as Partial<HostState>;
+  const stored = (found ?? {}) as Partial<HostState> & { readonly movedTo?: unknown };
   const isOurs = stored.joinedAtMs === joinedAtMs && isUrlList(stored.servers, LEARNED_MAX);
-  const onLearned = (urls: readonly string[]): void =>
-    void files.store(SERVERS_FILE, `${JSON.stringify({ joinedAtMs, servers: urls })}\n`);
+  const onLearned = (urls: readonly string[], movedTo: readonly string[]): void =>
+    void files.store(SERVERS_FILE, `${JSON.stringify({ joinedAtMs, servers: urls, movedTo })}\n`);
   const learned = (isOurs && stored.servers) || servers;
-  return new ServerChoice({ host, servers, learned }, { random, onLearned });
+  const movedTo = isOurs && isUrlList(stored.movedTo, LEARNED_MAX) ? stored.movedTo : [];
+  return new ServerChoice({ host, servers, learned, movedTo }, { random, onLearned });
 }
 
 /** See REMOVED_FILE. */

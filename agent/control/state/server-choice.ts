@@ -19,13 +19,15 @@ export interface ChoiceConfig {
   readonly host: string;
   /** https URLs of the join token. They are never forgotten. */
   readonly servers: readonly string[];
-  /** The last list passed to onLearned() before this start. */
+  /** The last lists passed to onLearned() before this start. */
   readonly learned?: readonly string[];
+  readonly movedTo?: readonly string[];
 }
 
 export interface ChoiceDeps {
   readonly random: Random;
-  onLearned?(urls: readonly string[]): void;
+  /** `movedTo` has the servers' URLs if these have replaced all URLs of the token, and is otherwise empty. */
+  onLearned?(urls: readonly string[], movedTo: readonly string[]): void;
 }
 
 export class ServerChoice {
@@ -33,6 +35,7 @@ export class ServerChoice {
   readonly #deps: ChoiceDeps;
   readonly #backoff: Backoff;
   #learned: readonly string[];
+  #movedTo: readonly string[];
   #queue: readonly string[];
   #serverCount = 1;
   #spreadMs = 0;
@@ -46,12 +49,13 @@ export class ServerChoice {
       { baseMs: RECONNECT_BASE_MS, maxMs: RECONNECT_MAX_MS },
       deps.random,
     );
-    const { servers, learned = servers } = config;
+    const { servers, learned = servers, movedTo = [] } = config;
+    this.#movedTo = movedTo;
     this.#learned = learned;
     // The token's URLs come first: an operator chose them for this host, and may have edited them.
     const unlisted = servers.filter((url) => !learned.includes(url));
     const listed = learned.filter((url) => servers.includes(url));
-    this.#queue = [...new Set([...unlisted, ...listed, ...learned])];
+    this.#queue = [...new Set([...unlisted, ...movedTo, ...listed, ...learned])];
   }
 
   /**
@@ -75,12 +79,26 @@ export class ServerChoice {
     const rankOf = (urls: readonly string[]): string =>
       sha256Hex(`${this.#config.host} ${urls[0]}`);
     const ordered = interleaved([...servers].sort((a, b) => (rankOf(a) < rankOf(b) ? -1 : 1)));
-    const learned = [...new Set([...ordered, ...this.#learned])].slice(0, LEARNED_MAX);
-    if (learned.join() !== this.#learned.join()) this.#deps.onLearned?.(learned);
-    this.#learned = learned;
-    this.#queue = [...new Set([...this.#queue.slice(0, 1), ...learned, ...this.#config.servers])];
+    this.#learn(this.#queue.slice(0, 1), ordered);
     this.#serverCount = servers.length;
     this.#spreadMs = spreadMs;
+  }
+
+  /** Makes a server's new URLs the next ones to try. */
+  moveTo(urls: readonly string[]): void {
+    this.#learn(urls, urls);
+  }
+
+  #learn(first: readonly string[], listed: readonly string[]): void {
+    const { servers } = this.#config;
+    const current = [...new Set([...listed, ...first])].slice(0, LEARNED_MAX);
+    const movedTo = current.some((url) => servers.includes(url)) ? [] : current;
+    const learned = [...new Set([...listed, ...this.#learned])].slice(0, LEARNED_MAX);
+    if (`${learned} ${movedTo}` !== `${this.#learned} ${this.#movedTo}`)
+      this.#deps.onLearned?.(learned, movedTo);
+    this.#learned = learned;
+    this.#movedTo = movedTo;
+    this.#queue = [...new Set([...first, ...learned, ...servers])];
   }
 
   /** Resets the backoff after a successful session. */

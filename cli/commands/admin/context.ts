@@ -1,13 +1,21 @@
 // Implements `meshctl context`: lists, switches and removes the logins stored on this machine.
-import { type AddCommand, type OutputOptions, withOutput } from "../../client/command-context.ts";
+import {
+  type AddCommand,
+  type OutputOptions,
+  type ServerOptions,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
 import {
   chooseContext,
   contextName,
   contextsFile,
   LOGIN_HINT,
   readContexts,
+  updateContext,
   writeContexts,
 } from "../../client/contexts.ts";
+import { dialServer, parseServerUrl } from "../../client/server-connection.ts";
 import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 
@@ -18,7 +26,7 @@ export const addContext: AddCommand = (program, cli) => {
     .description(
       "A context stores a config server's address, its CA and your token. `meshctl login` creates one. Commands use the context named by --context, then by IRONMESH_CONTEXT, then the current one.",
     );
-  for (const add of [addList, addUse, addRemove]) add(context, cli);
+  for (const add of [addList, addUse, addSetServer, addRemove]) add(context, cli);
 };
 
 const addList: AddCommand = (context, { terminal }) => {
@@ -66,6 +74,24 @@ const addUse: AddCommand = (context, { terminal }) => {
         );
     });
   examples(command, "meshctl context use prod");
+};
+
+const addSetServer: AddCommand = (context, { terminal }) => {
+  const command = withServer(context.command("set-server"))
+    .summary("set a new address of a context's config server")
+    .description(
+      "Verifies that the server at the URL has the context's CA. The token stays the same.",
+    )
+    .argument("<url>", "https URL of the config server")
+    .action(async (text: string, options: ServerOptions) => {
+      const { env } = terminal;
+      const url = parseServerUrl(text);
+      (await dialServer(url, chooseContext(env, options.context).caPem)).destroy();
+      const name = contextName(env, options.context) ?? "";
+      updateContext(contextsFile(env), name, { server: url.origin });
+      terminal.out(`context ${name} now uses ${url.origin}`);
+    });
+  examples(command, "meshctl context set-server https://mesh-2.example.com:15010");
 };
 
 const addRemove: AddCommand = (context, { terminal }) => {

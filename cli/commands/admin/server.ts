@@ -3,8 +3,11 @@ import { type Command, Option } from "commander";
 import type { AddCommand } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
 import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
+import { addServerBackup, addServerBackupKey } from "./server-backup.ts";
 import { addServerInstall } from "./server-install.ts";
 import { addServerMigrate } from "./server-migrate.ts";
+import { addServerRestore } from "./server-restore.ts";
+import { addServerConfirm, addServerReview } from "./server-review.ts";
 import { addServerRotateSecret } from "./server-rotate-secret.ts";
 
 export const addServer: AddCommand = (program, cli) => {
@@ -38,6 +41,11 @@ export const addServer: AddCommand = (program, cli) => {
     "meshctl server --registry consul --consul-address https://consul:8501 --consul-token-file /etc/ironmesh/consul-token",
   );
   addServerInstall(command, cli);
+  addServerBackupKey(command, cli);
+  addServerBackup(command, cli);
+  addServerRestore(command, cli);
+  addServerReview(command, cli);
+  addServerConfirm(command, cli);
   addServerMigrate(command, cli);
   addServerRotateSecret(command, cli);
 };

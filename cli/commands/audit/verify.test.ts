@@ -56,6 +56,15 @@ async function forge({ lines, dropped = 0, keepsRoot, isRestore }: Forgery): Pro
   db.prepare("insert into audit values ('operators', ?, ?)").run(dropped, segment);
   db.close();
   await mesh.restart(isRestore);
+  if (isRestore)
+    await meshctl(
+      "server",
+      "confirm",
+      "--state-dir",
+      mesh.stateDir,
+      "--reinstate",
+      "operator/admin",
+    );
 }
 
 const other = (i: number): string => (original[i] ?? "").replace('"test"', '"ann"');
@@ -105,7 +114,7 @@ test("verification accepts growth and a restore that lost nothing, and reports t
   await forge({ lines: padded(original, 3), isRestore: true });
   expect(await meshctl("audit", "verify", at("checkpoint"))).toMatchObject({
     exitCode: 0,
-    out: expect.stringMatching(/ok: 100 records verified, 4 newer.*\n.*records a restore/),
+    out: expect.stringMatching(/ok: 100 records verified, 6 newer.*\n.*records a restore/),
   });
 });
 

@@ -68,6 +68,7 @@ beforeAll(async () => {
     renew: () => 0,
     fault: () => "not_allowed" as const,
     setAccessLog: () => {},
+    reconnect: () => undefined,
     setLogLevel: () => {},
   };
   server = serveLocally(listenLocally(admin), (method, target) =>

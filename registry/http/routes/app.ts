@@ -21,6 +21,8 @@ export type AppDeps = AgentRoutesDeps &
   ModuleRoutesDeps &
   OperatorRoutesDeps & {
     readonly log: Log;
+    /** See registry/backup/routes.ts. */
+    readonly backupRoutes: Hono<{ Bindings: Bindings }>;
     /** Called after each response. `route` is the declared `METHOD /path`, or `none`. */
     onResponse?(route: string, status: number): void;
   };
@@ -86,6 +88,7 @@ export function createApp(deps: AppDeps) {
       const message = "this server cannot store changes: `meshctl status` shows the reason";
       return isReady ? c.json({ isReady }) : refuse(c, 503, "store_unavailable", message);
     })
+    .route("/", deps.backupRoutes)
     .route("/", agentRoutes(deps))
     .route("/", hostAdoptionRoutes(deps))
     .route("/", issuerKeyRoutes(deps))

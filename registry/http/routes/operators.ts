@@ -15,6 +15,7 @@ import {
   type SourceStatus,
   type ValidateResponse,
 } from "../../../agent/api/operator/operator-api.ts";
+import { RESTORE_FIELD, SERVERS_FIELD } from "../../../agent/api/operator/restore.ts";
 import { isAdmin, type Role, writableNamespaces } from "../../../agent/api/operator/roles.ts";
 import { type MembersResponse, SERVER_MEMBER } from "../../../agent/api/session/gossip.ts";
 import { withoutProviderHeaders } from "../../../agent/api/telemetry/provider-headers.ts";
@@ -81,6 +82,11 @@ const applyBody = z.strictObject({ documents: z.array(z.unknown()) });
 export function operatorRoutes(deps: OperatorRoutesDeps) {
   return new Hono<OperatorEnv>()
     .use("/v1/*", onlyOperators(deps))
+    .use("/v1/*", (c, next) => {
+      c.header(SERVERS_FIELD, deps.servers().join(" "));
+      if (deps.hub.isRestorePending) c.header(RESTORE_FIELD, "pending");
+      return next();
+    })
     .route("/", resourceRoutes(deps))
     .route("/", meshRoutes(deps))
     .route("/", accessRoutes(deps))

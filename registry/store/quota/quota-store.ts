@@ -21,7 +21,10 @@ export interface QuotaStore {
 }
 
 /** Copies all data to a store that no server uses yet. */
-export async function copyQuotas(from: QuotaStore, to: QuotaStore): Promise<void> {
+export async function copyQuotas(
+  from: Pick<QuotaStore, "readHead" | "readSegments">,
+  to: QuotaStore,
+): Promise<void> {
   const { text: head } = await from.readHead();
   if (head === undefined) return;
   for (const put of [undefined, ...(await from.readSegments())]) {

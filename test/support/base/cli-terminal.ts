@@ -18,6 +18,7 @@ const NO_PROGRAMS: Programs = {
     (await import("../../../registry/main.ts")).loadServerConfig(options),
   rotateSecret: unexpected,
   migrate: unexpected,
+  backups: async () => (await import("../../../registry/main.ts")).openBackups(),
   ca: async (options) => (await import("../../../registry/main.ts")).openCa(options),
   join: unexpected,
   redirect: unexpected,

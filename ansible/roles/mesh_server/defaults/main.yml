@@ -7,3 +7,7 @@ mesh_server_cluster: "{{ groups['mesh_server'] | default([inventory_hostname]) }
 mesh_server_consul_token: ""
 mesh_server_resource_set: default
 mesh_server_purge: false
+mesh_server_backup_recipients: []
+mesh_server_backup_schedule: daily
+mesh_server_backup_dir: /var/backups/ironmesh
+mesh_server_backup_days: 14

@@ -19,6 +19,23 @@ argument_specs:
         type: str
         default: ""
         description: A local directory with Wasm modules and pull secrets. The role copies it to /etc/ironmesh/plugins, and sets plugin-dir.
+      mesh_server_backup_recipients:
+        type: list
+        elements: str
+        default: []
+        description: Public keys from `meshctl server backup-key`. With at least one, the role schedules backups.
+      mesh_server_backup_schedule:
+        type: str
+        default: daily
+        description: The times of the backups, as a systemd calendar event.
+      mesh_server_backup_dir:
+        type: path
+        default: /var/backups/ironmesh
+        description: A directory on each server for only these backups.
+      mesh_server_backup_days:
+        type: int
+        default: 14
+        description: A successful backup deletes those that are more than this many days old.
       mesh_server_cacerts:
         type: str
         default: ""

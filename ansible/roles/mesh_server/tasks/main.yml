@@ -195,3 +195,6 @@
   # Ignores the exit code, which also reports agents that rejected a configuration.
   failed_when: mesh_server_status.stdout is not search('"version"')
   when: not ansible_check_mode
+
+- name: Schedule backups, or remove the schedule
+  ansible.builtin.include_tasks: "{{ 'backup.yml' if mesh_server_backup_recipients | length > 0 else 'remove-backup.yml' }}"

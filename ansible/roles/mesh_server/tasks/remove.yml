@@ -10,6 +10,9 @@
     path: "{{ '/usr/lib' if mesh_server_package.stat.exists else '/etc' }}/systemd/system/ironmesh-server.service"
   register: mesh_server_unit
 
+- name: Remove the backup schedule
+  ansible.builtin.include_tasks: remove-backup.yml
+
 - name: Stop the server
   ansible.builtin.systemd:
     name: ironmesh-server.service

@@ -1,0 +1,48 @@
+// Sends the running configuration to a restored server, which compares it with its backup.
+import {
+  EVIDENCE_BODIES_CHARS_MAX,
+  EVIDENCE_PATH,
+  type EvidenceRequest,
+  type EvidenceResponse,
+} from "../../api/session/restore.ts";
+import { postJson } from "../client/server-client.ts";
+import type { ServerTlsOptions } from "../client/server-tls.ts";
+import type { ConfigApplier } from "../config/applier.ts";
+
+/** A larger configuration continues after the next attempt to connect. */
+const REQUESTS_MAX = 64;
+
+interface EvidenceDeps {
+  readonly applier: Pick<ConfigApplier, "receipt" | "unitHashes" | "unit">;
+  tls(): ServerTlsOptions;
+}
+
+/** Rejects if a request fails. The server retains the parts that it has received. */
+export async function sendEvidence(server: string, deps: EvidenceDeps): Promise<void> {
+  const { applier } = deps;
+  const { receipt } = applier;
+  let request: EvidenceRequest = { receipt };
+  for (let sent = 0; sent < REQUESTS_MAX; sent++) {
+    const response = await postJson(new URL(EVIDENCE_PATH, server), request, deps.tls());
+    if (!response.ok) throw new Error(JSON.stringify(response.error));
+    const { wanted } = response.value as EvidenceResponse;
+    request =
+      wanted === "units"
+        ? { receipt, units: applier.unitHashes }
+        : { receipt, bodies: firstBodies(wanted, deps) };
+    if (request.bodies?.length === 0) return;
+  }
+}
+
+function firstBodies(hashes: readonly string[], { applier }: EvidenceDeps): string[] {
+  const bodies: string[] = [];
+  let chars = 0;
+  for (const hash of hashes) {
+    const body = applier.unit(hash)?.body;
+    if (body === undefined) continue;
+    chars += body.length;
+    if (chars > EVIDENCE_BODIES_CHARS_MAX && bodies.length > 0) break;
+    bodies.push(body);
+  }
+  return bodies;
+}

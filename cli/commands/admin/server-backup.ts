@@ -1,0 +1,52 @@
+// Implements `meshctl server backup` and `backup-key`.
+import { existsSync, writeFileSync } from "node:fs";
+import type { Command } from "commander";
+import { flushSync } from "../../../agent/io/atomic-file.ts";
+import { usage } from "../../base/failure.ts";
+import type { AddCommand } from "../../client/command-context.ts";
+import { localAccess } from "../../client/contexts.ts";
+import { ServerClient } from "../../client/server-client.ts";
+import { examples } from "../../help/help.ts";
+import { SERVER_STATE_DIR } from "../../options/server-options.ts";
+
+export const withStateDir = (command: Command): Command =>
+  command.option("--state-dir <dir>", "state directory of the running server", SERVER_STATE_DIR);
+
+export const addServerBackupKey: AddCommand = (server, { programs, terminal }) => {
+  const command = server
+    .command("backup-key")
+    .summary("create a key pair for backups")
+    .description(
+      "Writes a private key in the format of age-keygen, and prints its public key. A backup needs only the public key. Store the private key on another machine.",
+    )
+    .argument("<file>", "new file for the private key")
+    .action(async (file: string) => {
+      if (existsSync(file)) throw usage(`${file} already exists`, "name a new file");
+      const { recipient, identityText } = await (await programs.backups()).createKey();
+      writeFileSync(file, identityText, { flag: "wx", mode: 0o600 });
+      flushSync(file);
+      terminal.out(recipient);
+    });
+  examples(command, "meshctl server backup-key backup.key > backup.pub");
+};
+
+export const addServerBackup: AddCommand = (server, { programs, terminal }) => {
+  const command = withStateDir(server.command("backup"))
+    .summary("create an encrypted backup of the running server")
+    .description(
+      "Writes the CA, the mesh secret, the store and the server's options to one file, encrypted with age. Run it on a config server, as root or as the server's user.",
+    )
+    .argument("<file>", "file to write or replace")
+    .requiredOption<readonly string[]>(
+      "--recipient <key>",
+      "age public key that can decrypt the backup; repeatable",
+      (key, before = []) => [...before, key],
+    )
+    .action(async (file: string, options: { stateDir: string; recipient: readonly string[] }) => {
+      const archive = await new ServerClient(localAccess(options.stateDir)).backup();
+      const backups = await programs.backups();
+      const { version } = await backups.write(file, options.recipient, archive);
+      terminal.out(`wrote version ${version} to ${file}`);
+    });
+  examples(command, "meshctl server backup mesh.backup --recipient age1...");
+};

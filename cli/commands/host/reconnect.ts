@@ -1,0 +1,38 @@
+// `meshctl reconnect`: points the local agent at the new address of its config server.
+import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
+import { CommandFailure } from "../../base/failure.ts";
+import type { AddCommand } from "../../client/command-context.ts";
+import { type AdminOptions, adminOf } from "../../client/local-agent.ts";
+import { parseServerUrl } from "../../client/server-connection.ts";
+import { examples } from "../../help/help.ts";
+
+const WITHIN_MS = 10_000;
+const POLL_INTERVAL_MS = 500;
+
+export const addReconnect: AddCommand = (program, cli) => {
+  const { terminal } = cli;
+  const command = program
+    .command("reconnect")
+    .summary("set a new address of the config server on this host")
+    .description(
+      "Makes the agent store this address and connect to it. The server must belong to the same mesh. The host keeps its identity and its connections.",
+    )
+    .argument("<url>", "https URL of the config server")
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
+    .action(async (text: string, options: AdminOptions) => {
+      const { origin } = parseServerUrl(text);
+      const agent = adminOf(cli, options);
+      await agent.reconnect(origin);
+      const deadlineMs = terminal.nowMs() + WITHIN_MS;
+      while (terminal.nowMs() < deadlineMs) {
+        await terminal.sleep(POLL_INTERVAL_MS);
+        const { url, isConnected } = (await agent.status()).server;
+        if (isConnected && url === origin) return terminal.out(`connected to ${origin}`);
+      }
+      throw new CommandFailure(
+        `the agent has stored ${origin}, but has no session there yet`,
+        "a restored server first needs `meshctl server confirm`; otherwise run `meshctl check`",
+      );
+    });
+  examples(command, "meshctl reconnect https://mesh-2.example.com:15010");
+};

@@ -1,0 +1,52 @@
+// Compares the resources that hosts run with those that a restored server would send them. Pure.
+import type { RestoreFinding } from "../../agent/api/operator/restore.ts";
+import { canonicalJson, refOf, titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { Publication } from "../model/units.ts";
+import { type Evidence, resourceIn } from "./evidence.ts";
+
+export function resourceFindings(evidence: Evidence, publication: Publication): RestoreFinding[] {
+  const { onHosts, onServer, missing } = collect(evidence, publication);
+  const stored = new Map(publication.resources.map((one) => [refOf(one), one]));
+  const findings: RestoreFinding[] = [];
+  for (const [ref, document] of onHosts) {
+    const before = onServer.get(ref) ?? stored.get(ref);
+    if (before !== undefined && contentOf(before) === contentOf(document)) continue;
+    const [found, effect] = before
+      ? ["differs on hosts", "hosts get the server's version"]
+      : ["exists only on hosts", "hosts lose it"];
+    findings.push({ subject: titleOf(document), found, effect, document });
+  }
+  for (const document of missing.values())
+    findings.push({
+      subject: titleOf(document),
+      found: "missing on hosts",
+      effect: "hosts get it",
+    });
+  return findings;
+}
+
+/** The maps are by refOf(). For each resource, the host with the newest version decides. */
+function collect(evidence: Evidence, publication: Publication) {
+  const onHosts = new Map<string, ResourceDocument>();
+  const onServer = new Map<string, ResourceDocument>();
+  const missing = new Map<string, ResourceDocument>();
+  // Hosts share most of their units.
+  const seen = new Set<unknown>();
+  const isNew = (unit: unknown): boolean => !seen.has(unit) && Boolean(seen.add(unit));
+  for (const { receipt, resources } of evidence.newer) {
+    if (resources === undefined) continue;
+    for (const document of resources.filter(isNew))
+      if (!onHosts.has(refOf(document))) onHosts.set(refOf(document), document);
+    const units = publication.unitsFor(receipt.host.name).filter(({ hash }) => isNew(hash));
+    for (const document of units.flatMap(({ body }) => resourceIn(body) ?? [])) {
+      onServer.set(refOf(document), document);
+      if (!onHosts.has(refOf(document))) missing.set(refOf(document), document);
+    }
+  }
+  return { onHosts, onServer, missing };
+}
+
+/** Without the creation time and the status, which change when an operator applies it again. */
+const contentOf = ({ metadata: { labels, annotations }, spec }: ResourceDocument): string =>
+  canonicalJson({ labels, annotations, spec });

@@ -1,0 +1,109 @@
+// The routes for backups and restores. They come before all others, because they also deny hosts'
+// requests while a restore is pending: the backup may have a host or a grant that was removed since.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { BACKUP_PATH, RESTORE_PATH, RESTORE_PENDING } from "../../agent/api/operator/restore.ts";
+import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
+import { RECEIPT_CHARS_MAX, UNITS_MAX } from "../../agent/api/session/deltas.ts";
+import { EVIDENCE_PATH, type EvidenceResponse } from "../../agent/api/session/restore.ts";
+import type { Issuer } from "../ca/issuer.ts";
+import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse } from "../http/errors.ts";
+import type { Bindings } from "../http/peer.ts";
+import { bearerOf, LOCAL_OPERATOR } from "../http/require-operator.ts";
+import type { Receipts } from "../store/rollback.ts";
+import type { Evidence } from "./evidence.ts";
+import { RestoreReviewer, type ReviewDeps } from "./restore-review.ts";
+
+/** Holds UNITS_MAX hashes, or the largest unit with JSON's escapes. */
+const EVIDENCE_BYTES_MAX = 4_194_304;
+
+const evidenceBody = z.strictObject({
+  receipt: z.string().max(RECEIPT_CHARS_MAX).optional(),
+  units: z.array(z.string().length(64)).max(UNITS_MAX).optional(),
+  bodies: z.array(z.string()).max(UNITS_MAX).optional(),
+});
+const confirmBody = z.strictObject({ id: z.string().optional(), reinstate: z.array(z.string()) });
+
+export interface BackupConfig {
+  readonly stateDir: string;
+  /** The server's options, as the lines of an options file. */
+  readonly optionLines?: readonly string[] | undefined;
+}
+
+export interface BackupDeps extends ReviewDeps {
+  readonly issuer: Pick<Issuer, "caSha256" | "trustDomain">;
+  readonly receipts: Receipts;
+  /** SHA-256 of the secret in LOCAL_ACCESS_FILE. */
+  readonly localSha256: string;
+  hostAddresses(): readonly string[];
+}
+
+type Env = { Bindings: Bindings };
+
+export function backupRoutes(config: BackupConfig, deps: BackupDeps) {
+  const reviewer = new RestoreReviewer(deps);
+  return new Hono<Env>()
+    .use("/v1/server/*", async (c, next) =>
+      isLocal(c, deps)
+        ? next()
+        : refuse(c, 403, "forbidden", "this needs access to the server's state directory"),
+    )
+    .post(BACKUP_PATH, async (c) => c.body(await takeBackup(config, deps)))
+    .get(RESTORE_PATH, async (c) => c.json(await reviewer.review()))
+    .post(RESTORE_PATH, bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readBody(c, confirmBody);
+      if (!body.ok) return body.error;
+      const confirmed = await reviewer.confirm(body.value);
+      if (confirmed.ok) return c.json(await reviewer.review());
+      return refuse(c, 409, "conflict", confirmed.error, { hint: "run `meshctl server review`" });
+    })
+    .post(
+      EVIDENCE_PATH,
+      async (c, next) =>
+        deps.hub.isRestorePending ? next() : refuse(c, 409, "conflict", "no restore is pending"),
+      bounded(EVIDENCE_BYTES_MAX),
+      async (c) => addEvidence(c, await reviewer.evidence(), deps),
+    )
+    .use("/v1/*", async (c, next) => {
+      const { peer } = c.env;
+      const server = serverIdentity(deps.issuer.trustDomain);
+      const isHost = peer.is === "verified" ? peer.identity !== server : peer.is !== "none";
+      const isDenied = (isHost || c.req.path === "/v1/join") && (await reviewer.evidence());
+      return isDenied ? refuse(c, 503, "restore_pending", RESTORE_PENDING) : next();
+    });
+}
+
+/** A backup has the CA's keys, so only a reader of those keys gets one. */
+function isLocal(c: Context<Env>, { localSha256, hostAddresses }: BackupDeps): boolean {
+  const { remoteAddress } = c.env;
+  const isHere = remoteAddress === undefined || hostAddresses().includes(remoteAddress);
+  return isHere && areEqualHashes(localSha256, hashOfSecret(bearerOf(c) ?? ""));
+}
+
+async function takeBackup(config: BackupConfig, { store, issuer, clock }: BackupDeps) {
+  const { writeArchive } = await import("./archive.ts");
+  const createdAtMs = clock.wallMs();
+  const time = new Date(createdAtMs).toISOString();
+  await store.appendAudit({
+    log: "access",
+    drafts: [{ time, event: "access", user: LOCAL_OPERATOR, action: "take a backup" }],
+  });
+  const summary = { createdAtMs, caSha256: issuer.caSha256, options: config.optionLines ?? [] };
+  return writeArchive(config.stateDir, store, summary);
+}
+
+async function addEvidence(c: Context<Env>, evidence: Evidence | undefined, deps: BackupDeps) {
+  const { peer } = c.env;
+  if (peer.is === "none")
+    return refuse(c, 401, "not_a_host", "this needs the host's client certificate");
+  const body = await readBody(c, evidenceBody);
+  if (!body.ok) return body.error;
+  const receipt = deps.receipts.open(body.value.receipt ?? "");
+  if (receipt && evidence) return c.json(evidence.add(receipt, body.value));
+  const prefix = hostIdentity(deps.issuer.trustDomain, "");
+  const flaw = body.value.receipt === undefined ? "no_receipt" : "invalid_receipt";
+  if (peer.is === "verified" && peer.identity.startsWith(prefix))
+    evidence?.unproven.set(peer.identity.slice(prefix.length), flaw);
+  return c.json({ wanted: [] } satisfies EvidenceResponse);
+}

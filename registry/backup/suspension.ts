@@ -1,0 +1,96 @@
+// Suspends the credentials of a restored store, because any of them may have been revoked since.
+// They move out of their tables into one secret, so no authentication code can overlook the suspension.
+import type { SuspendedCredential } from "../../agent/api/operator/restore.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import { isLoginSecret, NO_CHANGE, PROVIDER, type Provider } from "../auth/session-store.ts";
+import type { SecretCipher } from "../keys/secret-cipher.ts";
+import { PENDING_RESTORE, SUSPENDED_ACCESS } from "../store/rollback.ts";
+import {
+  type Access,
+  type AccessRows,
+  type OnNewEpoch,
+  type OperatorRecord,
+  TOKEN_ID_CHARS,
+  type TokenRecord,
+} from "../store/store.ts";
+
+type Suspended = SuspendedCredential & {
+  readonly operator?: OperatorRecord;
+  readonly token?: TokenRecord;
+  readonly provider?: Provider;
+};
+
+/** Also marks the restore as pending. Sessions and single-use join tokens end for good. */
+export const suspendAccess =
+  (cipher: SecretCipher): OnNewEpoch =>
+  (access, { epoch, version }) => {
+    const all = [...suspendedIn(access, cipher), ...credentialsIn(access, cipher)];
+    const byName = new Map(all.map((one) => [one.name, one]));
+    // A repeated restore is still compared with the first one's version.
+    const restored = open(access, cipher, PENDING_RESTORE) ?? { epoch, version };
+    return {
+      putOperators: [],
+      removeOperators: access.operators.map(({ name }) => name),
+      removeTokens: access.tokens.map(({ secretSha256 }) => secretSha256),
+      removeSecrets: access.secrets.filter(isLoginSecret).map(({ name }) => name),
+      putSecrets: [
+        seal(cipher, PENDING_RESTORE, restored),
+        seal(cipher, SUSPENDED_ACCESS, [...byName.values()]),
+      ],
+    };
+  };
+
+export const suspendedIn = (access: Access, cipher: SecretCipher): readonly Suspended[] =>
+  open(access, cipher, SUSPENDED_ACCESS) ?? [];
+
+/** The change that makes these credentials valid again, or the reason against it. */
+export function reinstate(
+  names: readonly string[],
+  access: Access,
+  cipher: SecretCipher,
+): Result<AccessRows, string> {
+  if (names.length === 0) return ok(NO_CHANGE);
+  const [suspended, current] = [suspendedIn(access, cipher), credentialsIn(access, cipher)];
+  for (const name of names) {
+    if (!suspended.some((one) => one.name === name)) return err(`${name} is not suspended`);
+    if (current.some((one) => one.name === name)) return err(`${name} was issued anew`);
+  }
+  const chosen = suspended.filter(({ name }) => names.includes(name));
+  const others = suspended.filter(({ name }) => !names.includes(name));
+  return ok({
+    ...NO_CHANGE,
+    putOperators: chosen.flatMap(({ operator }) => operator ?? []),
+    putTokens: chosen.flatMap(({ token }) => token ?? []),
+    putSecrets: [
+      seal(cipher, SUSPENDED_ACCESS, others),
+      ...chosen.flatMap(({ provider }) => (provider ? seal(cipher, PROVIDER, provider) : [])),
+    ],
+  });
+}
+
+function credentialsIn(access: Access, cipher: SecretCipher): Suspended[] {
+  const found: Suspended[] = access.operators.map((operator) => ({
+    name: `operator/${operator.name}`,
+    detail: `${operator.roles.join(", ")}; created ${new Date(operator.createdAtMs).toISOString()}`,
+    operator,
+  }));
+  for (const token of access.tokens) {
+    const name = `token/${token.secretSha256.slice(0, TOKEN_ID_CHARS)}`;
+    const detail = `group ${token.group?.name}; created by ${token.createdBy}`;
+    if (token.group !== undefined) found.push({ name, detail, token });
+  }
+  const provider = open<Provider>(access, cipher, PROVIDER);
+  if (provider === undefined) return found;
+  const bindings = provider.bindings.map(({ subject, roles }) => `${subject}: ${roles.join(", ")}`);
+  return [...found, { name: "oidc", detail: [provider.issuer, ...bindings].join("; "), provider }];
+}
+
+const seal = (cipher: SecretCipher, name: string, value: unknown) => ({
+  name,
+  sealed: cipher.seal(name, JSON.stringify(value)),
+});
+
+function open<T>({ secrets }: Access, cipher: SecretCipher, name: string): T | undefined {
+  const text = cipher.open(name, secrets.find((one) => one.name === name)?.sealed ?? "");
+  return text === undefined ? undefined : JSON.parse(text);
+}
