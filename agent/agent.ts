@@ -53,6 +53,7 @@ import {
   SLOTS,
   ThreadSetup,
 } from "./thread/thread-setup.ts";
+import { LazyWorkloadApi } from "./workload-api/lazy-server.ts";
 
 export interface Agent {
   /** Resolves when a successor has taken over and this process's last connection has ended. */
@@ -186,6 +187,12 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
       err({ is: "unreachable", reason: "this agent has just started" }),
     isReplaced: () => upgrade.isReplaced,
   });
+  const workloadApi = new LazyWorkloadApi(options, {
+    ...common,
+    owners: host.owners,
+    containers: () => host.taskNetworks.names,
+    client: () => control()?.client,
+  });
   const upgrade: UpgradeCoordinator = new UpgradeCoordinator(options, {
     ...common,
     manager,
@@ -228,6 +235,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     metrics,
     systemd,
     quotas,
+    workloadApi,
     memoryTrimmer,
   };
   const activator: SnapshotActivator = new SnapshotActivator({ ...core, threadCount });
@@ -301,6 +309,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
         },
         onKeys: (keys) => {
           audit.credentials = keys.identities[0];
+          workloadApi.useKeys(keys);
           return activator.useKeys(keys);
         },
         onQuotaAccess: (access) => quotas.useAccess(access),

@@ -160,6 +160,7 @@ test("the agent gets its options parsed, with defaults", async () => {
     {
       stateDir: "/s",
       adminSocket: "/run/ironmesh/admin.sock",
+      workloadApiSocket: "/run/ironmesh-workload/api.sock",
       containersSocket: "/run/ironmesh-containers.sock",
       metricsAddress: "::1",
       metricsPort: 1,

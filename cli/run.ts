@@ -15,6 +15,7 @@ import { addLogin } from "./commands/admin/login.ts";
 import { addOidc } from "./commands/admin/oidc.ts";
 import { addOperator } from "./commands/admin/operator.ts";
 import { addServer } from "./commands/admin/server.ts";
+import { addSpiffe } from "./commands/admin/spiffe.ts";
 import { addToken } from "./commands/admin/token.ts";
 import { addLogout, addWhoami } from "./commands/admin/whoami.ts";
 import { addAudit } from "./commands/audit/audit.ts";
@@ -75,7 +76,16 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
   Troubleshoot: [addStatus, addCheck, addExplain, addConfig, addMembers],
   "Manage hosts": [addHost, addGrant, addUpgrade],
   "Run this host": [addAgent, addRedirect, addRenew, addReconnect, addContainers, addLeave],
-  "Manage access": [addContext, addWhoami, addLogout, addOperator, addOidc, addCa, addAudit],
+  "Manage access": [
+    addContext,
+    addWhoami,
+    addLogout,
+    addOperator,
+    addOidc,
+    addCa,
+    addSpiffe,
+    addAudit,
+  ],
   Other: [addVersion, addCompletion],
 };
 

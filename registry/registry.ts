@@ -40,6 +40,7 @@ import { JoinBatches } from "./controllers/join-batches.ts";
 import { RolloutController } from "./controllers/rollout-controller.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
+import { JwtAuthority } from "./credentials/jwt-authority.ts";
 import { rotationShareOf } from "./credentials/rotation/progress.ts";
 import { RootRotation } from "./credentials/rotation/root-rotation.ts";
 import { SharedRoots } from "./credentials/rotation/shared-roots.ts";
@@ -266,6 +267,12 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       clock,
       changeAccess: (compute) => mesh.changeAccess(compute),
     });
+    const jwtAuthority = new JwtAuthority({
+      store,
+      cipher,
+      clock,
+      changeAccess: (compute) => mesh.changeAccess(compute),
+    });
     const auditExport = new ExportSwitch(
       { logDir: config.logDir ?? join(config.stateDir, "log") },
       { ...deps, logs: auditLogs, files: stateFiles, credentials: () => signer.credentials },
@@ -414,6 +421,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       library,
       orders,
       auditLogs,
+      jwtAuthority,
       auditFailures: () => auditExport.failures,
       certificateLog,
       userSessions,

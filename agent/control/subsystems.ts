@@ -35,6 +35,7 @@ export interface Components {
   readonly plugins: LazyPlugins;
   readonly names: DnsCache;
   readonly quotas: Subsystem;
+  readonly workloadApi: Subsystem;
   readonly issuerKeys: JwksRefresher;
   readonly metrics: MetricsExport;
   readonly logs: AgentLogs;
@@ -116,6 +117,7 @@ export function subsystemsOf(components: Components): Subsystem[] {
       warnings: () => components.plugins.value?.warnings ?? [],
     },
     components.quotas,
+    components.workloadApi,
     { apply: (snapshot) => names.update(snapshot) },
     {
       apply: (snapshot) => issuerKeys.update(snapshot),

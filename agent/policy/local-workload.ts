@@ -51,6 +51,8 @@ export interface LocalWorkload extends SidecarScope, FilterConfigs {
   readonly authorization: Authorization;
   /** JWT rules for end users. Absent: tokens are not checked. */
   readonly tokenRules?: readonly TokenRule[] | undefined;
+  /** Absent: the Workload API denies its processes. */
+  readonly workloadApi?: "JWT" | "X509_AND_JWT" | undefined;
   /** Absent: the app is always ready. */
   readonly probe?: ReadinessProbe | undefined;
   /** Absent: no resource configures any. */

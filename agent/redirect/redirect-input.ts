@@ -21,6 +21,7 @@ import {
   type RedirectWorkload,
   refuseAppPort,
 } from "./plan/input.ts";
+import { rankOf } from "./plan/parts.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 
 export const VIP4_RANGE = "240.240.0.0/16";
@@ -169,6 +170,22 @@ export function redirectInputOf(
   };
 }
 
+/** Each owner with its workload, in the order of ownerRules(). The first match decides. */
+export function ownersInOrder({ workloads }: Snapshot, owners: HostOwners, agentUid: number) {
+  const taken = new Map<string, string>();
+  return workloads
+    .flatMap((workload) => ownersFor(workload, owners).map((owner) => ({ owner, workload })))
+    .filter(({ owner, workload }) => {
+      const isFree = refuseOwner(owner, taken, agentUid) === undefined;
+      taken.set(ownerText(owner), workload.name);
+      return isFree;
+    })
+    .sort(
+      (a, b) =>
+        rankOf(a.owner) - rankOf(b.owner) || a.workload.outboundPort - b.workload.outboundPort,
+    );
+}
+
 /**
  * The endpoints of the services in the snapshot's lists. Those in its packed parts are left out.
  */
@@ -213,7 +230,7 @@ export function endpointPairsOf(
 /**
  * Excludes a bridge with the host's primary address, because it is the uplink to other machines.
  */
-const bridgesOf = ({ host }: Snapshot, owners: HostOwners): readonly string[] =>
+export const bridgesOf = ({ host }: Snapshot, owners: HostOwners): readonly string[] =>
   owners
     .bridges()
     .filter(({ addresses }) => !addresses.some((one) => one === host.addresses[0]))

@@ -72,6 +72,11 @@ import {
 } from "../../agent/api/operator/rotation.ts";
 import { problemText } from "../../agent/api/problem-text.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type {
+  JwtRotationRequest,
+  JwtRotationResponse,
+  SPIFFE_PATHS,
+} from "../../agent/api/security/svid.ts";
 import type { StepRequest, StepsResponse, StepView } from "../../agent/api/session/adoption.ts";
 import type {
   CredentialRequest,
@@ -311,6 +316,14 @@ export class ServerClient {
 
   logout(): Promise<{ readonly hasEnded: boolean }> {
     return this.#call("POST", "/v1/logout", {});
+  }
+
+  spiffeDocument(path: (typeof SPIFFE_PATHS)[keyof typeof SPIFFE_PATHS]): Promise<unknown> {
+    return this.#call("GET", path);
+  }
+
+  rotateJwtKey(request: JwtRotationRequest): Promise<JwtRotationResponse> {
+    return this.#call("POST", "/v1/spiffe/rotate", request);
   }
 
   provider(): Promise<ProviderView> {

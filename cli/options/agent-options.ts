@@ -6,6 +6,7 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { METRICS_PORT } from "../../agent/api/schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
+import { WORKLOAD_API_SOCKET } from "../../agent/api/security/svid.ts";
 import { ADMIN_SOCKET, LOG_DIR } from "../../agent/api/session/admin.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import type { DemoHostConfig } from "../../agent/base/net/demo-address.ts";
@@ -21,6 +22,7 @@ export interface AgentOptions {
   readonly stateDir: string;
   readonly adminSocket: string;
   readonly containersSocket: string;
+  readonly workloadApiSocket: string;
   readonly adminGroup: string | undefined;
   readonly metricsAddress: string;
   readonly metricsPort: number;
@@ -82,6 +84,10 @@ const OPTION_HELP: Readonly<Record<string, OptionHelp>> = {
   "containers-socket": {
     value: "<path>",
     prose: `path of the socket that \`meshctl containers\` serves (default: ${CONTAINERS_SOCKET})`,
+  },
+  "workload-api-socket": {
+    value: "<path>",
+    prose: `path of the SPIFFE Workload API's socket (default: ${WORKLOAD_API_SOCKET})`,
   },
   "admin-group": {
     value: "<group>",
@@ -322,6 +328,10 @@ const pathsOf = (one: (name: string) => string | undefined) => ({
   stateDir: one("state-dir") ?? STATE_DIR,
   adminSocket: socketPath("admin-socket", one("admin-socket") ?? ADMIN_SOCKET),
   containersSocket: socketPath("containers-socket", one("containers-socket") ?? CONTAINERS_SOCKET),
+  workloadApiSocket: socketPath(
+    "workload-api-socket",
+    one("workload-api-socket") ?? WORKLOAD_API_SOCKET,
+  ),
   adminGroup: one("admin-group"),
   logDir: one("log-dir") ?? LOG_DIR,
 });

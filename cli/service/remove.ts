@@ -1,7 +1,9 @@
 // Stops the agent and removes its files for `meshctl leave`. On a systemd host that includes the
 // units. Elsewhere the process is found through its admin socket.
+
 import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from "node:fs";
 import { dirname } from "node:path";
+import { WORKLOAD_API_DIR } from "../../agent/api/security/svid.ts";
 import { GATEWAY_SHUTDOWN_DELAY_MS, LOG_DIR } from "../../agent/api/session/admin.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
@@ -114,6 +116,7 @@ export function removeFiles(options: AgentOptions, isPurged: boolean): readonly 
   remove(options.stateDir);
   removeIfEmpty(dirname(options.stateDir));
   if (!hadUnits) return removed;
+  remove(WORKLOAD_API_DIR);
   remove(LOG_DIR); // the unit created it; a custom --log-dir belongs to the operator
   remove(AGENT_CONFIG);
   remove(JOIN_TOKEN_FILE);

@@ -21,6 +21,8 @@ const REFUSAL_COST = 20;
 export const REQUESTS: Budget = { burst: 500, refillMs: 20 };
 /** A host with 64 workloads requests 65 certificates, and each of them again if one is rejected. */
 export const CERTIFICATES: Budget = { burst: 256, refillMs: 2_000 };
+/** Covers the sustained rate that an agent allows to 99 workloads. */
+const JWT_SVIDS: Budget = { burst: 256, refillMs: 50 };
 /**
  * Rejected joins per address, each of which costs a request to Consul. Each stored token has its
  * own limit; unknown tokens share one.
@@ -99,6 +101,7 @@ export class Limits {
   readonly #connections: KeyedRateLimiter;
   readonly #requests: KeyedRateLimiter;
   readonly #certificates: KeyedRateLimiter;
+  readonly #jwtSvids: KeyedRateLimiter;
   readonly #refusedJoins: KeyedRateLimiter;
   readonly #expiredChecks: KeyedRateLimiter;
   readonly #groupJoins: KeyedRateLimiter;
@@ -119,6 +122,7 @@ export class Limits {
     this.#connections = new KeyedRateLimiter(CONNECTIONS, clock);
     this.#requests = new KeyedRateLimiter(REQUESTS, clock);
     this.#certificates = new KeyedRateLimiter(CERTIFICATES, clock);
+    this.#jwtSvids = new KeyedRateLimiter(JWT_SVIDS, clock);
     this.#refusedJoins = new KeyedRateLimiter(REFUSED_JOINS, clock);
     this.#expiredChecks = new KeyedRateLimiter(EXPIRED_CHECKS, clock);
     this.#groupJoins = new KeyedRateLimiter(GROUP_JOINS, clock);
@@ -189,6 +193,9 @@ export class Limits {
   /** A listing visits every bucket, so it counts as several polls. */
   quotaListing(operator: string): number {
     return this.#polls.take(`quotas ${operator}`, 5);
+  }
+  jwtSvid(host: string, remoteAddress: string | undefined): number {
+    return this.#chargeRejection(this.#jwtSvids.take(host), remoteAddress);
   }
   certificates(host: string, remoteAddress: string | undefined, count: number): number {
     return this.#chargeRejection(this.#certificates.take(host, count), remoteAddress);

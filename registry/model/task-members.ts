@@ -157,7 +157,7 @@ class Members {
     task: DiscoveredTask,
     warn: (reason: string) => void,
   ): ResourceDocument | undefined {
-    const { serviceAccount, copyLabels = [] } = readTaskWorkload(rule);
+    const { serviceAccount, workloadApi, copyLabels = [] } = readTaskWorkload(rule);
     const hosts = this.#hostsAt.get(task.address) ?? [];
     const hash = createHash("sha256").update(taskKey(task)).digest("hex");
     const name = taskName(rule.metadata.name, hash);
@@ -198,6 +198,7 @@ class Members {
         hosts: [host.name],
         serviceAccount,
         process: container === undefined ? { cgroups: [...cgroups] } : { container },
+        ...(workloadApi === undefined ? {} : { workloadApi }),
         services: servicesOf(rule, task, warn),
       },
     );

@@ -11,7 +11,7 @@ settings="/etc/sysctl.d/ironmesh-agent.conf /etc/systemd/resolved.conf.d/ironmes
 # The SELinux policy module, a copy of its installed version, and the paths that it labels.
 module=/usr/share/selinux/packages/ironmesh.cil
 installed_module=$libexec/installed.cil
-labeled="/usr/bin/meshctl $libexec /etc/ironmesh $state /var/log/ironmesh-agent /var/log/ironmesh-server"
+labeled="/usr/bin/meshctl $libexec /etc/ironmesh $state /var/log/ironmesh-agent /var/log/ironmesh-server /run/ironmesh-workload"
 
 notice() { echo "ironmesh: $*" >&2; }
 is_active() { systemctl --quiet is-active "$1"; }
@@ -216,7 +216,7 @@ after_removal() {
 
 purge() {
   for file in $settings; do rm -f "$file" "$file.removed"; done
-  rm -rf "$state/agent" "$state/agent.joining" "$state/agent.joined" "$config" "$hold" /etc/ironmesh/join-token /var/log/ironmesh-agent
+  rm -rf "$state/agent" "$state/agent.joining" "$state/agent.joined" "$config" "$hold" /etc/ironmesh/join-token /var/log/ironmesh-agent /run/ironmesh-workload
   forget_unit join agent redirect containers
   ! getent passwd ironmesh >/dev/null || userdel ironmesh
   if [ -e "$state/server/store.sqlite" ]; then

@@ -60,6 +60,10 @@ function underDeno(runtime: string): void {
     expect(suite("lifecycle/restore")).toBe(1);
   });
 
+  test("go-spiffe uses the Workload API and the bundle endpoint", () => {
+    expect(suite("security/spiffe", "^go-spiffe|its opener|a container|a renewal")).toBe(6);
+  });
+
   test("agents and servers send audit records to real collectors", () => {
     expect(suite("observability/audit", "^each collector")).toBe(2);
   });

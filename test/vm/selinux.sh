@@ -61,6 +61,9 @@ traffic() {
   call
   as stranger curl -sS -m 20 -w ' %{http_code}\n' http://reviews:8080/
   as productpage bash -c 'exec 3<>/dev/udp/reviews/7000; echo datagram >&3; timeout 10 head -c 9 <&3'
+  echo "JWT-SVID for $(printf '\0\0\0\0\3\n\1a' | as stranger curl -sS -m 60 --http2-prior-knowledge --data-binary @- \
+    --unix-socket /run/ironmesh-workload/api.sock -H 'content-type: application/grpc' -H 'workload.spiffe.io: true' \
+    http://agent/SpiffeWorkloadAPI/FetchJWTSVID | grep -ao 'spiffe://[a-z./]*')"
   wait_for grep -q 403 /var/log/ironmesh-agent/access.log
   cat /var/log/ironmesh-agent/access.log
   systemctl list-units --no-legend 'ironmesh-containers@*'

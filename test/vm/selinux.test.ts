@@ -48,7 +48,7 @@ spec: { hosts: [a], serviceAccount: productpage, process: { user: productpage } 
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: stranger }
-spec: { hosts: [a], serviceAccount: stranger, process: { user: stranger } }
+spec: { hosts: [a], serviceAccount: stranger, process: { user: stranger }, workloadApi: JWT }
 ---
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -135,6 +135,7 @@ test.skipIf(!isHere)(
     expect(steps["traffic"]).toContain(" 403\ndatagram\n");
     expect(steps["traffic"]).toContain("logged 403");
     expect(steps["traffic"]).toMatch(/ironmesh-containers@.* running/);
+    expect(steps["traffic"]).toContain("JWT-SVID for spiffe://mesh.local/ns/default/sa/stranger");
     expect(steps["checked"]).toMatch(/ok +SELinux is enforcing/);
     expect(steps["mislabeled"]).toMatch(/ERROR .*ca-sha256 has a wrong SELinux label/);
     expect(steps["mislabeled"]).toContain(":ironmesh_server_var_lib_t:");

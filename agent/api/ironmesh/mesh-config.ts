@@ -219,6 +219,17 @@ export const meshConfigSpec = fields(
       .optional()
       .describe("Providers for workloads whose Telemetry resources name none."),
     ...meshLogFields,
+    jwtIssuer: z
+      .string()
+      .max(255)
+      .refine(
+        (text) => /^https:\/\/[^\s?#@]*[^\s?#@/]$/.test(text) && URL.canParse(text),
+        "must be an https URL without a user, a query or a trailing slash",
+      )
+      .optional()
+      .describe(
+        "Not in Istio. The `iss` claim of JWT-SVIDs, and the URL at which verifiers find the OpenID discovery document. After a change, each verifier needs the new URL. Default: no claim and no document.",
+      ),
     audit: auditSettings
       .optional()
       .describe(

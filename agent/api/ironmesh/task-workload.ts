@@ -1,9 +1,11 @@
 // Schema of ironmesh.dev TaskWorkload, which gives Mesos or Nomad tasks an identity. The server
 // turns each selected task into a Workload on its host (registry/model/task-members.ts). See
 // docs/tasks/platforms.md.
+
 import type * as z from "zod";
 import { portProtocolName } from "../schema/port-protocol.ts";
 import { across, dnsLabel, fields, labels, list, nonEmpty } from "../schema/schema-parts.ts";
+import { workloadApi } from "./workload.ts";
 import { servicePortNumber, servicesWith } from "./workload-services.ts";
 
 const mesosTasks = fields({
@@ -52,6 +54,7 @@ export const taskWorkloadSpec = fields({
   serviceAccount: dnsLabel.describe(
     "The identity of the selected tasks. A task gets it only on a host that is granted it (`meshctl grant`).",
   ),
+  workloadApi,
   services: servicesWith(servicePort, {})
     .optional()
     .describe("Services that the tasks back. Default: none, they only call others."),

@@ -119,6 +119,13 @@ const headless = z
     "The service's names resolve to the addresses of its hosts, ready or not, and HOST.NAME.NAMESPACE.mesh to that of one host. For programs that bind to their own name or connect to each peer, such as ZooKeeper. Connections get mTLS and policies, but no routes or load balancing. Default false: the names resolve to a virtual IP.",
   );
 
+export const workloadApi = z
+  .enum(["JWT", "X509_AND_JWT"])
+  .optional()
+  .describe(
+    "Lets the processes use the SPIFFE Workload API. JWT: they receive JWT-SVIDs and bundles. X509_AND_JWT: they also receive the account's certificate and private key. See docs/tasks/spiffe.md. Default: the API denies them.",
+  );
+
 export const workloadSpec = fields({
   hosts: list(nonEmpty)
     .check(
@@ -152,6 +159,7 @@ export const workloadSpec = fields({
   process: processes.describe(
     "Selects the workload's processes on those hosts. Set exactly one field.",
   ),
+  workloadApi,
   address: z
     .enum(["host", "loopback"])
     .optional()
@@ -214,9 +222,11 @@ export const workloadSpec = fields({
     .optional()
     .describe("Load-balancing weight among the endpoints of its services. Default 1."),
 }).check(
-  across(({ publicAddress, hosts, hostSelector, process: served }, report) => {
+  across(({ publicAddress, hosts, hostSelector, process: served, workloadApi: api }, report) => {
     if (hosts === undefined && hostSelector === undefined)
       report("is missing: name the hosts it runs on, or write a `hostSelector`", "hosts");
+    if (api !== undefined && served.agent === true)
+      report("is not allowed for a gateway, which has no processes", "workloadApi");
     if (publicAddress === undefined) return;
     if (served.agent !== true)
       report("is allowed only with `process: {agent: true}`", "publicAddress");

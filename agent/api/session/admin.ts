@@ -89,6 +89,7 @@ export interface AgentWarning {
     | "audit_sink_failed"
     | "app_not_ready"
     | "certificate_write_failed"
+    | "workload_api_unavailable"
     | "clock_skew"
     | "container_helper_unreachable"
     | "container_runtime_unreachable"

@@ -13,6 +13,7 @@ import { NetworkNamespaces } from "../../os/host/network-namespaces.ts";
 import { hostRunner } from "../../os/process/exec.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { PortConflictWatcher, thisHost } from "../../redirect/port-conflict-watcher.ts";
+import type { HostOwners } from "../../redirect/redirect-input.ts";
 import type { AgentOptions } from "../state/options.ts";
 import { ContainerWatch } from "./container-watch.ts";
 import { HostRedirect } from "./host-redirect.ts";
@@ -43,6 +44,7 @@ export interface HostDeps {
 
 export interface HostComponents {
   readonly resolvers: ResolverWatcher;
+  readonly owners: HostOwners;
   readonly redirect: HostRedirect;
   readonly portConflicts: PortConflictWatcher;
   readonly containers: ContainerWatch;
@@ -65,6 +67,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     },
   });
   const cgroups = new ContainerCgroups(deps.files);
+  const owners = ownersOfHost(hostRunner(), cgroups);
   const namespaces = new NetworkNamespaces();
   const taskNetworks = new TaskNetworks({
     ...common,
@@ -80,7 +83,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
       files: deps.files,
       redirectedCalls: deps.redirectedCalls,
       owners: {
-        ...ownersOfHost(hostRunner(), cgroups),
+        ...owners,
         isBridged: (workload) => taskNetworks.bridged.includes(workload),
       },
     },
@@ -113,5 +116,14 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     portConflicts.hostChanged();
     resolvers.check();
   };
-  return { resolvers, redirect, portConflicts, containers, taskNetworks, probes, onChanged };
+  return {
+    resolvers,
+    owners,
+    redirect,
+    portConflicts,
+    containers,
+    taskNetworks,
+    probes,
+    onChanged,
+  };
 }

@@ -36,7 +36,8 @@ export class TaskNetworks {
   #ofRuntimes: ContainerNames = { containers: [], isLive: true };
   /** Remaining polls for each workload without an address, keyed by name and state. */
   #pollsLeft: ReadonlyMap<string, number> = new Map();
-  #published = JSON.stringify(this.#ofRuntimes);
+  /** As last published. */
+  names = this.#ofRuntimes;
   #timer: Timer | undefined;
   #isStopped = false;
   /** Workloads (`NAMESPACE/NAME`) that are attached to a bridge. */
@@ -80,9 +81,8 @@ export class TaskNetworks {
       isLive:
         isAwaited || this.#workloads.length === 0 || (usesRuntimes && this.#ofRuntimes.isLive),
     };
-    const text = JSON.stringify(names);
-    if (text !== this.#published) this.#deps.publish(names);
-    this.#published = text;
+    if (JSON.stringify(names) !== JSON.stringify(this.names)) this.#deps.publish(names);
+    this.names = names;
     if (owners.length > 0)
       this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => this.poll());
   }

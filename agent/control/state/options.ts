@@ -20,6 +20,7 @@ export interface AgentOptions {
    * Socket of the root helper that reports container names (agent/os/host/container-runtimes.ts).
    */
   readonly containersSocket: string;
+  readonly workloadApiSocket: string;
   /** Group that may use the admin socket. Default: the agent's own group. */
   readonly adminGroup: string | undefined;
   readonly metricsAddress: string;

@@ -49,7 +49,7 @@ function inodeOf(directory: string): number | undefined {
   }
 }
 
-function classIdOf(directory: string): number {
+export function classIdOf(directory: string): number {
   try {
     return Number(readFileSync(join(directory, "net_cls.classid"), "utf8"));
   } catch {

@@ -2,7 +2,9 @@
 //   cgroup -> its processes -> their namespace -> the host's veth that ends there -> the addresses of that end
 // The agent's CAP_NET_ADMIN is enough. A namespace that a task creates for itself has no veth on
 // the host, so it is ignored.
+
 import { closeSync, existsSync, openSync, readdirSync, readFileSync } from "node:fs";
+import { networkInterfaces } from "node:os";
 import { join } from "node:path";
 import { readIpv4, readIpv6 } from "../loop/address.ts";
 import { Rtnetlink } from "../netlink/rtnetlink.ts";
@@ -94,6 +96,25 @@ export class NetworkNamespaces {
     });
   }
 
+  /** The kernel's id of an open namespace. -1: no link of this host leads to it. */
+  idOf(namespaceFd: number): number {
+    return this.#idOf(NETNSA_FD, namespaceFd);
+  }
+
+  /** The addresses of an open namespace on these bridges, each with the CIDR ranges of its bridge. */
+  addressesOn(bridges: readonly string[], namespaceFd: number) {
+    const [veths, id, interfaces] = [this.#veths(), this.idOf(namespaceFd), networkInterfaces()];
+    return veths
+      .filter(({ namespace }) => namespace === id)
+      .flatMap((veth) => {
+        const bridge = bridges.find((name) => indexOf(name) === veth.master);
+        const ranges = interfaces[bridge ?? ""]?.flatMap(({ cidr }) => cidr ?? []);
+        return ranges === undefined
+          ? []
+          : this.#addressesOf(veth).map((address) => ({ address, ranges }));
+      });
+  }
+
   #veths(): Veth[] {
     const { view } = this.#socket;
     const veths: Veth[] = [];
@@ -158,11 +179,10 @@ export class NetworkNamespaces {
 }
 
 const bridgeIndexes = (): ReadonlySet<number> =>
-  new Set(
-    containerBridges().map(({ name }) =>
-      Number(unlessGone(() => readFileSync(`/sys/class/net/${name}/ifindex`, "latin1"))),
-    ),
-  );
+  new Set(containerBridges().map(({ name }) => indexOf(name)));
+
+const indexOf = (link: string): number =>
+  Number(unlessGone(() => readFileSync(`/sys/class/net/${link}/ifindex`, "latin1")));
 
 /** Some processes of the cgroup and of those below it. With cgroups v1, every platform puts its tasks into the freezer's hierarchy. */
 function processesIn(path: string, { unified, freezer }: CgroupMounts): number[] {

@@ -533,11 +533,13 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     accessLogFile: "string",
     accessLogFormat: "string",
     accessLogEncoding: ["TEXT","JSON"],
+    jwtIssuer: "text",
     audit: "mapping",
   },
   "Workload": {
     hosts: "list",
     serviceAccount: "text",
+    workloadApi: ["JWT","X509_AND_JWT"],
     address: ["host","loopback"],
     services: "list",
     ports: "mapping",

@@ -30,7 +30,7 @@ export function rangesOf(ports: readonly number[]): PortRange[] {
 
 /** Where two rules match, the first one decides. A task's cgroup is the most specific owner, since many tasks share a uid. */
 const RANK: Record<Owner["is"], number> = { cgroup: -1, class: -1, uid: 0, slice: 1, gid: 2 };
-const rankOf = (owner: Owner): number =>
+export const rankOf = (owner: Owner): number =>
   RANK[owner.is] - (owner.is === "cgroup" ? owner.path.split("/").length : 0);
 
 /** The kernel's id of the cgroup that a rule's path refers to. */

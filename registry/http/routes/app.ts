@@ -11,6 +11,7 @@ import { StoreUnavailable } from "../../store/store.ts";
 import { refuse, tooSoon } from "../errors.ts";
 import { type ModuleRoutesDeps, moduleRoutes } from "../modules/routes.ts";
 import type { Bindings } from "../peer.ts";
+import { spiffeRoutes } from "../spiffe/routes.ts";
 import { hostAdoptionRoutes } from "./adoption.ts";
 import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
 import { issuerKeyRoutes } from "./jwks.ts";
@@ -92,6 +93,7 @@ export function createApp(deps: AppDeps) {
     .route("/", agentRoutes(deps))
     .route("/", hostAdoptionRoutes(deps))
     .route("/", issuerKeyRoutes(deps))
+    .route("/", spiffeRoutes(deps))
     .route("/", moduleRoutes(deps))
     .route("/", loginRoutes(deps))
     .route("/", operatorRoutes(deps));

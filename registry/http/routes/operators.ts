@@ -41,6 +41,7 @@ import {
   readOperatorsBody,
 } from "../require-operator.ts";
 import { type RotationRoutesDeps, rotationRoutes } from "../rotation/routes.ts";
+import { type SpiffeRoutesDeps, spiffeOperatorRoutes } from "../spiffe/routes.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access.ts";
 import { type AdoptionDeps, adoptionRoutes } from "./adoption.ts";
 import { type AuditRoutesDeps, auditRoutes } from "./audit.ts";
@@ -65,6 +66,7 @@ export interface OperatorRoutesDeps
     HostRoutesDeps,
     OidcRoutesDeps,
     CredentialRoutesDeps,
+    SpiffeRoutesDeps,
     TapRoutesDeps,
     QuotaRoutesDeps,
     RolloutRoutesDeps,
@@ -100,6 +102,7 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", graphRoutes(deps))
     .route("/", explainRoutes(deps))
     .route("/", upgradeRoutes(deps))
+    .route("/", spiffeOperatorRoutes(deps))
     .route("/", tapRoutes(deps))
     .route("/", quotaRoutes(deps))
     .route("/", rotationRoutes(deps))

@@ -151,6 +151,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
         ignoresTrailingSlash: ignoresSlashIn(deps.sources),
       }),
       ...probeOf(spec),
+      ...workloadApiOf(spec),
     });
   }
   return compiled;
@@ -174,6 +175,9 @@ function taskOf(workload: Workload): Pick<LocalWorkload, "task"> {
   const task = readTaskLocations(workload);
   return task === undefined ? {} : { task };
 }
+
+const workloadApiOf = ({ workloadApi }: WorkloadSpec): Pick<LocalWorkload, "workloadApi"> =>
+  workloadApi === undefined ? {} : { workloadApi };
 
 const probeOf = ({ probe }: WorkloadSpec): Pick<LocalWorkload, "probe"> =>
   probe === undefined ? {} : { probe };

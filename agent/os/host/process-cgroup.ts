@@ -1,0 +1,50 @@
+// Finds the cgroup of a process in the cgroup file system, because ProtectProc= hides /proc/PID/cgroup.
+import { readdirSync, readFileSync, statSync } from "node:fs";
+import { join } from "node:path";
+
+const DIRECTORIES_MAX = 4_096;
+
+/**
+ * Returns the path below `root`, the mount point of a hierarchy. Returns undefined if the process
+ * has exited or moved, or its cgroup is unreadable or beyond the bound.
+ */
+export function findCgroup(root: string, pid: number): string | undefined {
+  let visited = 0;
+  for (const path of walk(root, "")) {
+    if (isInCgroup(join(root, path), pid)) return path;
+    if (++visited === DIRECTORIES_MAX) break;
+  }
+  return undefined;
+}
+
+export function isInCgroup(directory: string, pid: number): boolean {
+  try {
+    return `\n${readFileSync(join(directory, "cgroup.procs"), "latin1")}`.includes(`\n${pid}\n`);
+  } catch {
+    return false; // the cgroup was removed, or is threaded
+  }
+}
+
+/** Visits sibling trees in turns, so that a tenant with a large delegated tree hides no other. */
+function* walk(root: string, path: string): Generator<string> {
+  yield path;
+  const trees = childrenOf(join(root, path)).map((name) => walk(root, join(path, name)));
+  for (const tree of trees) {
+    const next = tree.next();
+    if (next.done) continue;
+    yield next.value;
+    trees.push(tree);
+  }
+}
+
+function childrenOf(directory: string): string[] {
+  try {
+    const count = statSync(directory).nlink - 2;
+    if (count === 0 || count > DIRECTORIES_MAX) return [];
+    return readdirSync(directory, { withFileTypes: true }).flatMap((one) =>
+      one.isDirectory() ? one.name : [],
+    );
+  } catch {
+    return []; // the cgroup was removed
+  }
+}

@@ -1,0 +1,70 @@
+// Implements `meshctl spiffe`: exports the documents for external verifiers, and rotates the key
+// that signs JWT-SVIDs.
+import { mkdirSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { Option } from "commander";
+import { parseDuration } from "../../../agent/api/schema/duration.ts";
+import { SPIFFE_PATHS } from "../../../agent/api/security/svid.ts";
+import { writeDurably } from "../../../agent/io/atomic-file.ts";
+import { usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  type ServerOptions,
+  withServer,
+} from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
+
+export const addSpiffe: AddCommand = (program, cli) => {
+  const spiffe = program
+    .command("spiffe")
+    .summary("publish and rotate the keys for external verifiers")
+    .description(
+      "Publishes and rotates the keys with which Vault, clouds and SPIFFE libraries verify the mesh's identities.",
+    );
+  for (const add of [addExport, addRotate]) add(spiffe, cli);
+};
+
+const addExport: AddCommand = (spiffe, cli) => {
+  const command = spiffe
+    .command("export")
+    .summary("write the public documents for a web server")
+    .description(
+      "Writes the OpenID discovery document, its keys and the SPIFFE bundle. Serve the directory at the MeshConfig's `jwtIssuer`. The files contain no secret.",
+    )
+    .argument("<dir>", "directory for the files")
+    .action(async (directory: string, options: ServerOptions) => {
+      const client = clientOf(cli, options);
+      for (const path of Object.values(SPIFFE_PATHS)) {
+        const [file, document] = [join(directory, path), await client.spiffeDocument(path)];
+        mkdirSync(dirname(file), { recursive: true });
+        await writeDurably(file, `${JSON.stringify(document)}\n`, 0o644);
+        cli.terminal.out(file);
+      }
+    });
+  examples(withServer(command), "meshctl spiffe export /var/www/identity");
+};
+
+const addRotate: AddCommand = (spiffe, cli) => {
+  const command = spiffe
+    .command("rotate")
+    .summary("replace the key that signs JWT-SVIDs")
+    .description(
+      "Publishes a new key now, and signs with it later. The old key stays published until its tokens have expired.",
+    )
+    .option("--after <duration>", "time for verifiers to fetch the new key", "24h")
+    .addOption(
+      new Option("--compromised", "sign with the new key now, and remove all others").conflicts(
+        "after",
+      ),
+    )
+    .action(async (options: ServerOptions & { after: string; compromised?: true }) => {
+      const after = parseDuration(options.after);
+      if (!after.ok) throw usage(`--after ${after.error}`);
+      const request = { afterMs: after.value, isCompromised: options.compromised === true };
+      const { keyId, signsFromMs } = await clientOf(cli, options).rotateJwtKey(request);
+      cli.terminal.out(`key ${keyId} signs from ${new Date(signsFromMs).toISOString()}`);
+      cli.terminal.err("If a web server has exported keys, run `meshctl spiffe export` again now.");
+    });
+  examples(withServer(command), "meshctl spiffe rotate", "meshctl spiffe rotate --compromised");
+};

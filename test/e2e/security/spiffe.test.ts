@@ -1,0 +1,211 @@
+// Tests the Workload API and the bundle endpoint with go-spiffe, against real agents.
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { execFileSync } from "node:child_process";
+import { chownSync, mkdirSync, readFileSync, rmSync } from "node:fs";
+import { connect } from "node:net";
+import { dirname } from "node:path";
+import { serverIdentity } from "../../../agent/api/schema/spiffe.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { addContainer } from "../support/container.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+
+const can = await canRun("the Workload API");
+const CLIENT = "spiffe://mesh.local/ns/default/sa/client";
+const OTHER = "spiffe://mesh.local/ns/default/sa/other";
+let mesh: Mesh;
+let program: string;
+let socket: string;
+
+const declare = (
+  name: string,
+  processes: string,
+  api = "workloadApi: X509_AND_JWT",
+  account = name,
+) =>
+  mesh.apply(`{ apiVersion: ironmesh.dev/v1, kind: Workload, metadata: { name: ${name} },
+    spec: { hosts: [a], serviceAccount: ${account}, process: { ${processes} }, ${api} } }`);
+const command = (...args: string[]) => [
+  "env",
+  `SPIFFE_ENDPOINT_SOCKET=unix://${socket}`,
+  program,
+  ...args,
+];
+const runAs = async (uid: number, words: string[]) =>
+  (await mesh.hosts.run("a", words, { uid }, 120_000)).stdout.trim();
+const call = (...args: string[]) => runAs(UID.client, command(...args));
+const untilServed = () => eventually("the API serves", async () => (await call("x509")) === CLIENT);
+
+/** Runs `action`, and waits until the watching client prints `text`. */
+async function expectWatched(text: string, action: () => Promise<unknown>): Promise<void> {
+  const from = mesh.log("watch").length;
+  await action();
+  await eventually(
+    `the client prints ${text}`,
+    () => mesh.log("watch").includes(text, from),
+    20_000,
+  );
+}
+
+beforeAll(async () => {
+  if (!can) return;
+  const directory = `/run/im-spiffe-${process.pid}`;
+  mkdirSync(directory, { mode: 0o755 });
+  chownSync(directory, UID.agent, UID.agent);
+  socket = `${directory}/api.sock`;
+  mesh = await Mesh.up(["--workload-api-socket", socket]);
+  program = mesh.hosts.publicDir.copy(
+    execFileSync("bash", [".ci/spiffe"], { encoding: "utf8" }).trim(),
+    "spiffe",
+  );
+  expect(await call("x509")).toContain("no such file");
+  await mesh.meshctl("grant", "add", "a", "default/other");
+  await declare("client", `uid: ${UID.client}`);
+  await untilServed();
+  mesh.hosts.spawn("a", command("watch"), { uid: UID.client, log: "watch" });
+});
+afterAll(async () => {
+  if (!can) return;
+  const log = mesh?.log("agent-a");
+  await mesh?.down();
+  rmSync(dirname(socket), { recursive: true });
+  expect(log).not.toContain("internal error");
+});
+
+describe.skipIf(!can)("go-spiffe", () => {
+  test("passes all five calls", async () => {
+    expect(await call("x509")).toBe(CLIENT);
+    const token = await call("jwt", "vault");
+    expect(await call("validate", token, "vault")).toBe(CLIENT);
+    expect(await call("validate", token, "cloud")).toContain("InvalidArgument");
+    expect(await call("validate", `${token.slice(0, -8)}AAAAAAAA`, "vault")).toContain(
+      "verification fails",
+    );
+    expect(await call("subject", CLIENT)).toBe(CLIENT);
+    expect(await call("subject", OTHER)).toContain("PermissionDenied");
+    expect(await call("repeat")).toBe("done");
+  });
+
+  test("verifies both kinds of SVID with the bundle endpoint", async () => {
+    const url = `https://${ADDRESS.c}:15010/spiffe/bundle`;
+    expect(await call("endpoint", url, serverIdentity("mesh.local"))).toBe(`${CLIENT} ${CLIENT}`);
+  });
+});
+
+describe.skipIf(!can)("the Workload API", () => {
+  test("denies a Workload without the opt-in, although it shares the account", async () => {
+    expect(await runAs(0, command("x509"))).toContain("no Workload selects");
+    await declare("other", "others: true", "", "client");
+    expect(await runAs(0, command("jwt", "a"))).toContain("does not set workloadApi");
+    await declare("other", "others: true", "workloadApi: JWT", "client");
+    expect(await runAs(0, command("jwt", "a"))).toStartWith("ey");
+    expect(await runAs(0, command("x509"))).toContain("PermissionDenied");
+    expect(await runAs(UID.agent, command("jwt", "a"))).toContain("PermissionDenied");
+  });
+
+  test("identifies a container by its address, and never by its uid", async () => {
+    const box = await addContainer(mesh.hosts, "a");
+    const inBox = () => box.exec("setpriv", `--reuid=${UID.client}`, ...command("x509"));
+    try {
+      await declare("other", "network: 172.18.0.0/16");
+      await box.exec("ip", "address", "add", "172.18.0.2/16", "dev", "eth0");
+      expect(await inBox()).toContain("no Workload selects");
+      await declare("other", `network: ${box.address}`);
+      expect(await inBox()).toContain(OTHER);
+    } finally {
+      await box.remove();
+    }
+  });
+
+  test("rejects a request without the security header, and one that is too long", async () => {
+    const curl = (...args: string[]) =>
+      runAs(UID.client, [
+        "curl",
+        "-si",
+        "--http2-prior-knowledge",
+        "--unix-socket",
+        socket,
+        "-Hcontent-type: application/grpc",
+        ...args,
+        "http://a/SpiffeWorkloadAPI/FetchJWTSVID",
+      ]);
+    expect(await curl("-XPOST")).toContain("grpc-status: 3");
+    expect(await curl("-Hworkload.spiffe.io: true", "-d", "x".repeat(9_000))).toContain(
+      "grpc-status: 8",
+    );
+  });
+
+  test("closes a connection that another process than its opener writes to", async () => {
+    // Sends the preface, SETTINGS and a PING, and prints whether the PING returns.
+    const script = String.raw`$s = IO::Socket::UNIX->new($ARGV[0]); sysread $s, $_, 99;
+      if ($ARGV[1] && fork) { wait; exit }
+      syswrite $s, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0\0\0\10\6\0\0\0\0\0pingpong";
+      while (sysread $s, $_, 99) { if (/pingpong/) { print "served"; exit } } print "closed"`;
+    const ping = (forks: string) =>
+      runAs(UID.client, ["perl", "-MIO::Socket", "-e", script, socket, forks]);
+    expect([await ping("0"), await ping("1")]).toEqual(["served", "closed"]);
+  });
+
+  test("keeps a tenant's streams while another opens too many connections", async () => {
+    const held = [];
+    for (let i = 0; i < 700; i++) {
+      const one = connect(socket).on("error", () => one.destroy());
+      held.push(one);
+      await new Promise((resolve) => one.on("data", resolve).on("close", resolve));
+    }
+    expect(await call("x509")).toBe(CLIENT);
+    expect(held.filter((one) => !one.destroyed).length).toBeLessThan(512);
+    expect(mesh.log("watch")).not.toContain("error");
+    for (const one of held) one.destroy();
+  });
+});
+
+describe.skipIf(!can)("a stream", () => {
+  test("follows a renewal", () => expectWatched("serial", () => mesh.renew("a")));
+
+  test("follows the rotation of a compromised key, whose tokens become invalid", async () => {
+    const old = await call("jwt", "vault");
+    const key = /key \S+/.exec(await mesh.meshctl("spiffe", "rotate", "--compromised"))?.[0];
+    await expectWatched(`${key}`, () => call("jwt", "new"));
+    expect(await call("validate", old, "vault")).toContain("verification fails");
+    expect(await call("validate", await call("jwt", "vault"), "vault")).toBe(CLIENT);
+  });
+
+  test("follows root rotations, and a compromised root takes the JWT key with it", async () => {
+    const rotate = (...args: string[]) =>
+      mesh.operate("ca", "rotate", ...args, "--state-dir", mesh.stateOf("server"));
+    const old = await call("jwt", "vault");
+    await expectWatched("roots 2", () => rotate());
+    expect(await call("validate", old, "vault")).toBe(CLIENT);
+    await expectWatched("key ", () => rotate("--compromised"));
+    await untilServed();
+    expect(await call("validate", old, "vault")).toContain("verification fails");
+    const state = mesh.stateOf("server");
+    const hash = readFileSync(`${state}/ca-sha256`, "utf8").trim();
+    await mesh.meshctl(
+      "login",
+      `https://${ADDRESS.c}:15010`,
+      "--ca-sha256",
+      hash,
+      "--token-file",
+      `${state}/operator-token`,
+      "--context",
+      "e2e",
+    );
+  });
+
+  test("ends with the opt-in", async () => {
+    await expectWatched("PermissionDenied", () => declare("client", `uid: ${UID.client}`, ""));
+    await expectWatched("serial", () => declare("client", `uid: ${UID.client}`));
+  });
+
+  test("resumes after the agent restarts without a server", async () => {
+    const token = await call("jwt", "vault");
+    await mesh.kill("server");
+    expect(await call("jwt", "vault")).toBe(token);
+    expect(await call("jwt", "uncached")).toContain("Unavailable");
+    await mesh.kill("a");
+    await expectWatched("serial", async () => mesh.startAgent("a"));
+    await expectWatched("key ", async () => mesh.startServer());
+  });
+});
