@@ -28,6 +28,7 @@ import { issuerKeyStore } from "./control/identity/jwks-store.ts";
 import { LazyPlugins } from "./control/plugins/lazy-plugins.ts";
 import { LazyQuotas } from "./control/session/lazy-quotas.ts";
 import { shutDown } from "./control/shutdown.ts";
+import { HostRevocations } from "./control/state/host-revocations.ts";
 import { AGENT_VERSION, type AgentOptions } from "./control/state/options.ts";
 import { Subsystems } from "./control/state/subsystem.ts";
 import { subsystemsOf } from "./control/subsystems.ts";
@@ -165,11 +166,22 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     onFatal: fatalError.reject,
   });
   watchUnstoredSecrets(files, (unstored) => threads.publishUnstoredFiles(unstored));
+  const revocations = new HostRevocations({
+    ...common,
+    enforce: (ids) => {
+      const enforced = threads.setRevoked(ids);
+      older.publish();
+      control()?.identities.renewRevoked();
+      return enforced;
+    },
+  });
   const pool: GossipPool = new GossipPool(
     { hasIpv6, address: demo?.address },
     {
       ...common,
       slots,
+      revocations,
+      control,
       sendHeartbeats: (plan) => threads.sendHeartbeats(plan),
       onChange: () => threads.hostsChanged(),
       onAnnouncement: (text, forward) => control()?.announcements.receive(text, forward),
@@ -216,6 +228,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   const metrics: MetricsExport = new MetricsExport(options, {
     ...common,
     control,
+    revocations,
     series: () => [...threads.series, ...older.series, ...logs.series],
     status: () => source.status(),
     isReady: () => source.notReadyReason() === undefined,
@@ -287,6 +300,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
       }),
     );
     void pool.list.load(); // so that the hello can include its tags
+    await revocations.load();
     startedControl = await startControl(
       { agentVersion: AGENT_VERSION, slotFirst: SLOT_FIRST, slotCapacity: SLOTS },
       {
@@ -300,6 +314,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
         series: () => [...threads.growingSeries, ...older.series],
         slots,
         pool: pool.list,
+        revocations,
         explain: (id) => explainHandler.explain(id),
         tap: async (tap) => (await taps.load()).read(tap),
         upgrade: (order) => upgrade.builds.order(order),

@@ -8,7 +8,7 @@ import { CA_HASH_FILE } from "../agent/api/operator/operator-api.ts";
 import { ROOT_NAMESPACE } from "../agent/api/schema/constants.ts";
 import { SERVER_MEMBER } from "../agent/api/session/gossip.ts";
 import type { MeshSettings } from "../agent/api/session/session.ts";
-import { type Clock, SeededRandom, type Timer, type Timers } from "../agent/base/clock.ts";
+import { type Clock, SeededRandom, type Timers } from "../agent/base/clock.ts";
 import type { Log } from "../agent/base/log.ts";
 import { isDemoAddress } from "../agent/base/net/demo-address.ts";
 import { postJson } from "../agent/control/client/server-client.ts";
@@ -37,6 +37,7 @@ import { startCatalogSync } from "./controllers/catalog-sync.ts";
 import { DuplicateSessions } from "./controllers/duplicate-sessions.ts";
 import { HostAddresses } from "./controllers/host-addresses.ts";
 import { JoinBatches } from "./controllers/join-batches.ts";
+import { RevocationController } from "./controllers/revocation-controller.ts";
 import { RolloutController } from "./controllers/rollout-controller.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
@@ -62,11 +63,11 @@ import { Limits } from "./http/limits.ts";
 import { Listener, type TlsCredentials } from "./http/listener.ts";
 import { Observations } from "./http/observations.ts";
 import { minuteQuery, shareRoutes, topic } from "./http/peers.ts";
+import { confirmationsQuery } from "./http/revocation/routes.ts";
 import { createApp, READY_PATH, routesOf } from "./http/routes/app.ts";
 import { graphNow } from "./http/routes/graph.ts";
 import { ServerNames, urlOf } from "./http/server-names.ts";
 import { Sessions } from "./http/sessions.ts";
-import { gossipKeys } from "./keys/gossip-keys.ts";
 import { type MeshKeys, openMeshKeys } from "./keys/mesh-secret.ts";
 import { SecretCipher } from "./keys/secret-cipher.ts";
 import { metricsRoutes } from "./metrics/routes.ts";
@@ -97,9 +98,6 @@ import { MeshTraffic } from "./traffic/mesh-traffic.ts";
 import { readSeries, writeSeries } from "./traffic/series-file.ts";
 import { TrafficSeries } from "./traffic/traffic-series.ts";
 import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
-
-/** Interval at which to check the gossip keys. */
-const CHECK_MS = 5_000;
 
 export interface RegistryConfig extends BackupConfig {
   /** The directory of file sinks for audit records. Default: `log` in the state directory. */
@@ -281,20 +279,28 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     await certificateLog.open();
     const library = new ModuleLibrary({ bytesMax: STORED_BYTES_MAX }, { ...deps, store });
     const admitPlugins = pluginAdmission(config, library);
+    const returnGraceMs = config.returnGraceMs ?? RETURN_GRACE_DEFAULT_MS;
     const mesh: Mesh = new Mesh(
       { settings },
-      { ...deps, store, catalog, hub, meshSessions, cipher, admitPlugins },
+      { ...deps, store, catalog, hub, meshSessions, cipher, admitPlugins, returnGraceMs },
     );
     await mesh.open();
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
     const steps = new AdoptController({ hub, meshSessions, mesh, store, clock, timers, log });
     const adoption = { steps, observations: new Observations(config.stateDir) };
-    const keys = rotateGossipKeys(meshKeys, hub, deps);
+    const revocations = new RevocationController(await store.state(), {
+      ...deps,
+      mesh,
+      hub,
+      cipher,
+      gossipSecret: meshKeys.gossip,
+    });
+    mesh.onState = (state) => revocations.update(state);
+    await revocations.start();
     gossip = await joinPool(config, hub, deps);
     let port = 0;
     const isElsewhere = async (host: string): Promise<boolean> =>
       (await catalogLink?.seenByOthers())?.has(host) ?? false;
-    const returnGraceMs = config.returnGraceMs ?? RETURN_GRACE_DEFAULT_MS;
     const absent = new AbsentHosts(
       { deferMaxMs: (certificateLifetimeMs ?? LEAF_LIFETIME_MS) + returnGraceMs },
       {
@@ -422,6 +428,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       orders,
       auditLogs,
       jwtAuthority,
+      revocations,
       auditFailures: () => auditExport.failures,
       certificateLog,
       userSessions,
@@ -529,6 +536,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       ...recorderTopics(recorder),
       hosts: topic(hostsQuery, ({ only }) => hostShareOf({ ...sessionFacts, reports }, only)),
       statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, sessionFacts)),
+      revocations: topic(confirmationsQuery, (position) => revocations.confirmationsAt(position)),
       session: topic(liveQuery, ({ host }) => meshSessions.liveHere(host)),
       rotation: async () => rotationShareOf(roots.record, hub),
       capabilities: async () => capabilitiesShareOf(hub),
@@ -622,7 +630,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         await presence.stop();
         await sources.stop();
         await catalogLink?.end();
-        keys.cancel();
+        await revocations.stop();
         gossip?.stop();
         writeSeries(seriesFile, series.saved(), log);
         hub.close();
@@ -653,17 +661,6 @@ const pluginAdmission =
       fetch: (source) => fetchModule(source, pluginDir),
     }).run();
   };
-
-function rotateGossipKeys(keys: MeshKeys, hub: Hub, { clock, timers }: RegistryDeps): Timer {
-  const check = (): Timer => {
-    hub.gossip.setKeys(gossipKeys(keys.gossip, clock.wallMs()));
-    return timers.after(CHECK_MS, () => {
-      timer = check();
-    });
-  };
-  let timer = check();
-  return { cancel: () => timer.cancel() };
-}
 
 /** Joins the gossip pool as a member. `meshctl members` shows this member's view. */
 async function joinPool(

@@ -35,6 +35,7 @@ import { RolloutReporter } from "./session/rollout-reporter.ts";
 import { ServerSession, type SessionDeps } from "./session/server-session.ts";
 import { StorageReporter } from "./session/storage-reporter.ts";
 import { WebSocketTransport } from "./session/websocket-transport.ts";
+import type { HostRevocations } from "./state/host-revocations.ts";
 import {
   type HostState,
   openServerChoice,
@@ -77,6 +78,8 @@ export interface ControlDeps {
   onSnapshotLost?(closed: Snapshot): void;
   /** Receives the gossip member list from the server. Undefined if this agent does not gossip. */
   readonly pool?: PoolList | undefined;
+  /** Already loaded. */
+  readonly revocations?: HostRevocations | undefined;
   /** Explains one of this host's denials to the server. Undefined if unsupported. */
   readonly explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
   /** Absent if this host cannot run steps of `meshctl adopt`. */

@@ -32,6 +32,7 @@ import { clusterView, originalView, undeclaredPortView } from "./context/cluster
 import { ContainerCallers } from "./context/container-callers.ts";
 import { entersDirectly, ownEndpointAt, resolveDestination } from "./context/destination.ts";
 import type { FilterChain, OutboundRequest } from "./context/http-filter.ts";
+import { LocalCallers } from "./context/local-callers.ts";
 import { type ClientView, ClusterCache, clusterKeyOf, MeshView } from "./context/mesh-view.ts";
 import type {
   ProxyContext,
@@ -70,6 +71,7 @@ export class DataPlane implements ProxyContext {
   readonly apps: ClusterCache;
   readonly headView: HeadView;
   readonly containers: ContainerCallers;
+  readonly localCallers = new LocalCallers();
   readonly policyLog: PolicyLog;
   view: MeshView | undefined;
   /**
@@ -332,6 +334,8 @@ export class DataPlane implements ProxyContext {
         port: inbound?.at.port.appPort,
       });
     if (inbound === undefined) this.refuse(stream, "not_declared", { destination });
+    else if (!this.localCallers.admit(stream, arrival))
+      this.refuse(stream, "revoked", deniedAt(inbound));
     else if (stream.mesh?.alpn === ALPN_CONNECT_CHECK) {
       const app = appTarget(inbound, arrival, { address: stream.peerAddress });
       new ConnectCheckServer(this.context, app, stream);

@@ -46,9 +46,15 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
         tunnels.renewed(renewed);
         plane.onCertificatesRenewed(renewed);
         datagrams.renewed(renewed);
+        plane.localCallers.setRevoked(meshTls.revokedIdentities);
         if (!plane.isReplaced) sets.openMesh(message.keys);
         return;
       }
+      case "revoked":
+        meshTls.setRevoked(message.ids);
+        plane.localCallers.setRevoked(meshTls.revokedIdentities);
+        send({ type: "revoked", requestId: message.requestId });
+        return;
       case "snapshot":
         deps.onSnapshotPiece(message.piece);
         return;

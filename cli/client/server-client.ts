@@ -88,6 +88,7 @@ import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type { GraphView } from "../../agent/api/session/edges.ts";
 import type { ExplainQuery, ExplainResponse } from "../../agent/api/session/explain.ts";
 import type { MembersResponse } from "../../agent/api/session/gossip.ts";
+import type { Confirmations, RevocationsResponse } from "../../agent/api/session/revocations.ts";
 import { isUrlList } from "../../agent/api/session/server-list.ts";
 import type { ApiError } from "../../agent/api/session/session.ts";
 import type { TappedCalls, TapRequest, TapResponse } from "../../agent/api/session/taps.ts";
@@ -348,6 +349,14 @@ export class ServerClient {
 
   endSessions(operator: string): Promise<EndSessionsResponse> {
     return this.#call("DELETE", `/v1/oidc/sessions/${encodeURIComponent(operator)}`);
+  }
+
+  revocations(): Promise<RevocationsResponse> {
+    return this.#call("GET", "/v1/revocations");
+  }
+
+  confirmations(): Promise<Confirmations> {
+    return this.#call("GET", "/v1/revocations/hosts");
   }
 
   removeHost(host: string): Promise<RemoveHostResponse> {

@@ -4,7 +4,12 @@
 // the past and can always sign a new intermediate, so a corrected clock heals the CA (ADR 96).
 
 import { X509Certificate } from "node:crypto";
-import { hostIdentity, parseSpiffeId, serverIdentity } from "../../agent/api/schema/spiffe.ts";
+import {
+  accountOf,
+  hostIdentity,
+  parseSpiffeId,
+  serverIdentity,
+} from "../../agent/api/schema/spiffe.ts";
 import { METRICS_SERVER_NAME, type SignedManifest } from "../../agent/api/session/session.ts";
 import { BACKDATE_MS } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
@@ -22,7 +27,7 @@ import {
 import { type AltNames, CaChain, type Intermediate } from "./ca-chain.ts";
 import { type CaExpiry, expiriesOf } from "./ca-expiry.ts";
 import type { Ca, CaFiles, Root } from "./ca-files.ts";
-import { serialFor } from "./membership-serial.ts";
+import { type Membership, serialFor } from "./membership-serial.ts";
 
 const DAY_MS = 86_400_000;
 export const LEAF_LIFETIME_MS = DAY_MS;
@@ -35,8 +40,7 @@ const ROOT_CREATED_FROM_MS = Date.UTC(2025, 0);
 const REPLACE_HINT = "run `meshctl ca import` or `meshctl ca renew`";
 
 /** The requesting host, and the identities that it may hold. */
-export interface Grant {
-  readonly name: string;
+export interface Grant extends Membership {
   /** `NAMESPACE/ACCOUNT` */
   readonly serviceAccounts: readonly string[];
   /**
@@ -44,8 +48,6 @@ export interface Grant {
    * machine with the same name.
    */
   readonly memberSinceMs?: number;
-  /** The host's own certificate carries the membership id: see membership-serial.ts. */
-  readonly group?: { readonly membership: string } | undefined;
 }
 
 export interface Issued {
@@ -241,7 +243,7 @@ export class Issuer {
     const { identity, publicKey } = csr.value;
     const isHost = identity === hostIdentity(this.trustDomain, grant.name);
     const notBeforeMinMs = isHost ? (grant.memberSinceMs ?? 0) - BACKDATE_MS : 0;
-    const serial = isHost && grant.group ? serialFor(grant.group.membership) : undefined;
+    const serial = serialFor(grant, accountOf(identity) ?? "");
     const dns = isHost && isForMetrics ? [METRICS_SERVER_NAME] : [];
     return ok(
       await this.#sign(this.#issuing, identity, publicKey, { notBeforeMinMs, serial, dns }),

@@ -1,18 +1,36 @@
-// Encodes a group member's membership id in its host certificate's serial number (ADR 75). A group
-// reuses host names, so the server accepts such a certificate only for the membership it was issued
-// to. The check does not depend on clocks.
-//
-//   1 byte 0x6d | 10 bytes membership id | 9 random bytes        20 bytes, the most that RFC 5280 4.1.2.2 allows
-//
-// All other serial numbers of this CA have 16 bytes.
-import { randomBytes } from "node:crypto";
+// Derives the ids in a leaf's serial number from its host's record (ADR 124). A host that joins again
+// after its removal, and a grant that is given again, get new ids. See revoked-serials.ts.
+import { createHash, randomBytes } from "node:crypto";
+import {
+  GRANT_ID_CHARS,
+  MEMBERSHIP_ID_CHARS,
+  SERIAL_CHARS,
+} from "../../agent/base/net/revoked-serials.ts";
 
-const FORM = /^6d([0-9a-f]{20})[0-9a-f]{18}$/;
+/** The fields of a HostRecord that determine its ids. */
+export interface Membership {
+  readonly name: string;
+  /** Serves as a nonce here, and is compared with no clock. */
+  readonly memberSinceMs?: number;
+  readonly group?: { readonly membership: string } | undefined;
+  readonly grantGenerations?: { readonly [account: string]: number } | undefined;
+}
 
-/** `membership`: 20 hex digits. Returns hex. */
-export const serialFor = (membership: string): string =>
-  `6d${membership}${randomBytes(9).toString("hex")}`;
+const hashOf = (text: string): string => createHash("sha256").update(text).digest("hex");
 
-/** Undefined: the certificate was not issued to a member of a group. */
-export const membershipIn = (serial: string): string | undefined =>
-  FORM.exec(serial.toLowerCase())?.[1];
+export const membershipIdOf = ({ name, memberSinceMs, group }: Membership): string =>
+  `6d${hashOf(`${name} ${memberSinceMs} ${group?.membership}`)}`.slice(0, MEMBERSHIP_ID_CHARS);
+
+export const generationOf = (host: Membership, account: string): number =>
+  host.grantGenerations?.[account] ?? 0;
+
+/** `account` is `NAMESPACE/ACCOUNT`. */
+export function grantIdOf(host: Membership, account: string): string {
+  const membership = membershipIdOf(host);
+  const grant = hashOf(`${membership} ${account} ${generationOf(host, account)}`);
+  return `${membership}${grant}`.slice(0, GRANT_ID_CHARS);
+}
+
+/** Returns a new serial number in hex. */
+export const serialFor = (host: Membership, account: string): string =>
+  grantIdOf(host, account) + randomBytes((SERIAL_CHARS - GRANT_ID_CHARS) / 2).toString("hex");

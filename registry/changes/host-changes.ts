@@ -2,7 +2,9 @@
 // transaction. A result of undefined means that the host does not exist; no audit line means no
 // change.
 
+import { generationOf } from "../ca/membership-serial.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "../store/audit-classes.ts";
+import { withNextGeneration } from "../store/revocation/ended-identities.ts";
 import type { HostRecord, HostSettings } from "../store/store.ts";
 
 export interface HostChange {
@@ -132,6 +134,19 @@ export const setServiceAccounts = (
         .map((one) => `take ${one} from host ${name}`),
     ];
     return actions.length === 0 ? NOTHING : { putHosts: [{ ...host, serviceAccounts }], actions };
+  });
+
+/** Revokes the current certificates of these accounts. The host keeps its grants, and gets new ones. */
+export const reissueCertificates = (name: string, accounts: readonly string[]): ComputeHosts =>
+  changing(name, (host) => {
+    const grants = accounts.map((account) => ({
+      account,
+      generation: generationOf(host, account),
+    }));
+    return {
+      putHosts: [grants.reduce(withNextGeneration, host)],
+      actions: accounts.map((one) => `revoke the certificates of ${one} on host ${name}`),
+    };
   });
 
 export interface HostReturn {

@@ -21,6 +21,8 @@ import { isRollout, type RolloutUpdate, withStatuses } from "../model/rollout-st
 import { asSentToAgents, selectionProblems } from "../model/selected-hosts.ts";
 import type { Hub } from "../push/hub.ts";
 import type { MeshSessions } from "../push/mesh-sessions.ts";
+import { auditClassOf } from "../store/audit-classes.ts";
+import { revocationKey } from "../store/revocation/ended-identities.ts";
 import { isBefore, PENDING_RESTORE } from "../store/rollback.ts";
 import { withRows } from "../store/sorted-rows.ts";
 import type {
@@ -31,6 +33,7 @@ import type {
   JoinVerdict,
   MeshState,
   ResourceKey,
+  RevocationChange,
   StoredResource,
   TokenRecord,
   TokenUse,
@@ -47,6 +50,7 @@ import { DryCompiler } from "./dry-compile.ts";
 import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts";
 import { HostReports } from "./host-reports.ts";
 import { lint } from "./lint.ts";
+import { withRevocations } from "./revocation-changes.ts";
 import { type RecordedChange, type Sealing, sealEdits, undoStatus } from "./undo-log.ts";
 import { versionSkewProblems } from "./version-skew.ts";
 import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
@@ -101,7 +105,7 @@ export interface ApplyRequest {
 
 type Author = Pick<ApplyRequest, "user" | "isDryRun" | "isByWriter">;
 
-interface Change extends Partial<DiscoveredChange> {
+interface Change extends Partial<DiscoveredChange>, RevocationChange {
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];
@@ -121,6 +125,8 @@ export interface MeshDeps extends PluginDeps {
   readonly timers?: Timers;
   /** Absent: changes cannot be undone. */
   readonly cipher?: Sealing;
+  /** See RevocationContext. */
+  readonly returnGraceMs?: number;
   readonly log: Log;
 }
 
@@ -128,6 +134,8 @@ export class Mesh {
   readonly settings: MeshSettings;
   /** Runs after each version is published to agents. */
   onPublished: (() => Promise<void>) | undefined;
+  /** Like onPublished, but runs first and receives that state. */
+  onState: ((state: MeshState) => void) | undefined;
   readonly #deps: MeshDeps;
   readonly #candidates: Candidates;
   readonly #dryCompiler = new DryCompiler();
@@ -349,8 +357,8 @@ export class Mesh {
   }
 
   /**
-   * Removes a host: its grant, endpoints and session end, and its name becomes free. Other hosts
-   * accept its certificates until they expire.
+   * Removes a host: its grant, endpoints and session end, and its name becomes free. Its
+   * certificates are revoked.
    */
   removeHost(name: string, user: string): Promise<Result<ApplyResponse, Refusal>> {
     return this.changeHosts(user, removeHost(name));
@@ -411,7 +419,11 @@ export class Mesh {
       const state = await this.#deps.store.state();
       const computed = compute(state);
       if (!computed.ok) return computed;
-      const whole = withStepUndone(state, computed.value, by.user);
+      const whole = this.#withRevocations(
+        state,
+        withStepUndone(state, computed.value, by.user),
+        by,
+      );
       const planned = await this.#plan(state, whole);
       if (!planned.ok) return planned;
       const blocked = await this.#blocksUndo(state, whole);
@@ -444,6 +456,13 @@ export class Mesh {
       return done;
     }
     return err({ code: "conflict", problems: [] });
+  }
+
+  #withRevocations(state: MeshState, computed: Computed, { user }: Author): Computed {
+    const { clock, returnGraceMs } = this.#deps;
+    const isRoutine = auditClassOf({ user, actions: computed.change.actions }) === "scaling";
+    const context = { atMs: clock.wallMs(), returnGraceMs, isRoutine };
+    return { ...computed, change: withRevocations(state, computed.change, context) };
   }
 
   #sealedEdits(state: MeshState, { put, remove }: Change, atMs: number): string | undefined {
@@ -523,6 +542,7 @@ export class Mesh {
     this.#deps.hub.isRestorePending =
       (await this.#deps.store.secret(PENDING_RESTORE)) !== undefined;
     this.#deps.hub.publish(publication, await removedForAbsence(publication, this.#deps));
+    this.onState?.(candidate.state);
     await this.onPublished?.();
   }
 }
@@ -608,6 +628,12 @@ function stateAfter(state: MeshState, change: Change): MeshState {
     version,
     resources: withRows(state.resources, keyOfRow, put, change.remove.map(keyText)),
     hosts: withRows(state.hosts, ({ name }) => name, change.putHosts, change.removeHosts),
+    revocations: withRows(
+      state.revocations ?? [],
+      revocationKey,
+      change.putRevocations ?? [],
+      change.removeRevocations,
+    ),
     ...afterDiscovered(state, change),
   };
 }

@@ -3,7 +3,7 @@
 import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
 import { BACKDATE_MS } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { membershipIn } from "../ca/membership-serial.ts";
+import { membershipIdOf } from "../ca/membership-serial.ts";
 import type { HostRecord, Store } from "../store/store.ts";
 import type { Peer } from "./peer.ts";
 
@@ -37,7 +37,7 @@ export async function hostOf(
   }
   const host = await store.host(identity.value.serviceAccount.slice(HOST_ACCOUNT.length));
   if (host === undefined) return err(NOT_A_MEMBER);
-  if (membershipIn(peer.serial) !== host.group?.membership) return err(EARLIER_MEMBER);
+  if (!peer.serial.toLowerCase().startsWith(membershipIdOf(host))) return err(EARLIER_MEMBER);
   const fromMs = Math.max(host.memberSinceMs, host.minIssuedAtMs ?? 0);
   return issuedAt(peer) >= fromMs - (fromMs % SECOND_MS) ? ok(host) : err(EARLIER_MEMBER);
 }

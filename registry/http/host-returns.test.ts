@@ -35,7 +35,11 @@ async function serverWithHost() {
   /** Returns on one day with a certificate from another. Resolves to the refusal, if any. */
   const comeBack = async (days: { readonly issued: number; readonly now: number }) => {
     clock.wallAheadMs = days.issued * DAY_MS;
-    const issued = await issuer.issue(csrPem, { name: "vm1", serviceAccounts: [] });
+    const issued = await issuer.issue(csrPem, {
+      name: "vm1",
+      serviceAccounts: [],
+      ...hub.recordOf("vm1"),
+    });
     if (!issued.ok) throw new Error(issued.error);
     clock.wallAheadMs = days.now * DAY_MS;
     const found = await returningHost({ is: "expired", chain: issued.value.certificates }, deps);

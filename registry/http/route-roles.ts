@@ -26,6 +26,8 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/quotas": "read",
   "GET /v1/rollouts": "read",
   "GET /v1/grants": "read",
+  "GET /v1/revocations": "read",
+  "GET /v1/revocations/hosts": "read",
   "GET /v1/tokens": "read",
   "GET /v1/hosts": "read",
   "GET /v1/secrets": "read",

@@ -1,26 +1,34 @@
-// Tests the daily rotation of gossip keys, which are derived from one secret.
 import { expect, test } from "bun:test";
-import { gossipKeys, KEY_LIFETIME_MS } from "./gossip-keys.ts";
+import { type GossipKeys, nextGossipKeys, ROUTINE_PAUSE_MS, STEP_MS } from "./gossip-keys.ts";
 
-const SECRET = new Uint8Array(32).fill(7);
-const DAY = 20_000;
-const at = (days: number): readonly string[] => gossipKeys(SECRET, (DAY + days) * KEY_LIFETIME_MS);
+const CAUSES = { epoch: 1, urgent: "", routine: "" };
+const first = nextGossipKeys(undefined, CAUSES, 0) as GossipKeys;
 
-test("gossip keys are 32 bytes, distinct, and determined by the secret and the day", () => {
-  const keys = at(0.5);
-  expect(keys.map((key) => Buffer.from(key, "base64").length)).toEqual([32, 32, 32]);
-  expect(new Set(keys).size).toBe(3);
-  expect(at(0.9)).toEqual(keys);
-  expect(gossipKeys(new Uint8Array(32), DAY * KEY_LIFETIME_MS)).not.toContain(keys[0]);
+test("a removal during a rotation replaces that key too, and adjacent steps understand each other", () => {
+  const installed = nextGossipKeys(first, { ...CAUSES, urgent: "a" }, 0) as GossipKeys;
+  const causes = { ...CAUSES, urgent: "a b" };
+  expect(nextGossipKeys(installed, causes, STEP_MS - 1)).toBeUndefined();
+  let last = first;
+  for (
+    let next: GossipKeys | undefined = installed;
+    next;
+    next = nextGossipKeys(last, causes, STEP_MS)
+  ) {
+    expect(next.keys).toContain(last.keys[0] as string);
+    expect(last.keys).toContain(next.keys[0] as string);
+    last = next;
+  }
+  expect(last.generation).toBe(7);
+  expect(last.keys.map((key) => installed.keys.includes(key))).toEqual([false]);
 });
 
-test("members whose clocks are one day apart can decrypt each other's gossip", () => {
-  for (const [one, other] of [
-    [at(0.99), at(1)],
-    [at(0), at(1.99)],
-  ] as const) {
-    expect(one).toContain(other[0] ?? "");
-    expect(other).toContain(one[0] ?? "");
-  }
-  expect(at(2)).not.toContain(at(0)[0] ?? "");
+test("routine removals rotate the key only after a pause", () => {
+  const causes = { ...CAUSES, routine: "a" };
+  expect(nextGossipKeys(first, causes, ROUTINE_PAUSE_MS - 1)).toBeUndefined();
+  expect(nextGossipKeys(first, causes, ROUTINE_PAUSE_MS)?.step).toBe("installed");
+});
+
+test("a restored store drops its keys at once", () => {
+  const restored = nextGossipKeys(first, { ...CAUSES, epoch: 2 }, 0);
+  expect(restored?.keys.map((key) => first.keys.includes(key))).toEqual([false]);
 });

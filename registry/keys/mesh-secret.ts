@@ -20,7 +20,7 @@ export interface MeshKeys {
   readonly secrets: Uint8Array;
   /** Authenticates the store positions that agents hand back. */
   readonly receipts: Uint8Array;
-  /** The input of gossipKeys(). */
+  /** A change of this value rotates the gossip key (gossip-keys.ts). */
   readonly gossip: Uint8Array;
 }
 

@@ -4,6 +4,7 @@
 import * as z from "zod";
 import { RECEIPT_CHARS_MAX } from "../../agent/api/session/deltas.ts";
 import { isPoolTag } from "../../agent/api/session/gossip.ts";
+import { areLines, isSummary, type Summary } from "../../agent/api/session/revocations.ts";
 import { type AgentMessage, STORAGE_PROBLEM_CHARS_MAX } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { decisionReply } from "./decision-message.ts";
@@ -42,7 +43,13 @@ const message = z.discriminatedUnion("type", [
     chunks: z.array(z.string().length(64)).max(UNITS_KNOWN_MAX),
     features: z.array(z.string().max(64)).max(FEATURES_MAX),
     members: z.strictObject({ list: poolTag, access: poolTag }).optional(),
+    revocations: z.custom<Summary>(isSummary).optional(),
     storage: storage.optional(),
+  }),
+  z.strictObject({
+    type: z.literal("revocations"),
+    confirmed: z.int().nonnegative().optional(),
+    lines: z.custom<readonly string[]>((value) => areLines(value)).optional(),
   }),
   z.strictObject({ type: z.literal("ack"), ...position, storage: storage.optional() }),
   z.strictObject({ type: z.literal("storage"), storage }),

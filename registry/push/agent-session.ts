@@ -15,6 +15,7 @@ import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type { EdgeReport } from "../../agent/api/session/edges.ts";
 import type { HostReport } from "../../agent/api/session/host-report.ts";
 import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
+import type { RevocationsReply } from "../../agent/api/session/revocations.ts";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
 import type {
   AgentMessage,
@@ -41,6 +42,7 @@ import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
 import { type DecisionFound, PendingRequests } from "./pending-requests.ts";
 import { PushThrottle } from "./push-throttle.ts";
+import { RevocationFeed, type RevocationFeeds } from "./revocation/revocation-feeds.ts";
 import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 
 /** Timeout for the agent's hello. */
@@ -122,6 +124,7 @@ export interface SessionDeps extends FeedDeps {
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   readonly gossip: GossipPool;
+  readonly revocations: RevocationFeeds;
   /** Decrypts a secret. Undefined: it cannot be decrypted. */
   openSecret?(secret: SealedSecret): string | undefined;
   /** Called after a valid hello. The hub must call admit() or close(), now or later. */
@@ -155,6 +158,8 @@ export class AgentSession {
   readonly processId: string | undefined;
   /** Wall time at which the session began. */
   readonly sinceMs: number;
+  /** Undefined before the hello. */
+  revocations: RevocationFeed | undefined;
   readonly #localAddress: string | undefined;
   readonly #deps: SessionDeps;
   #state: SessionState = "awaiting_hello";
@@ -242,7 +247,14 @@ export class AgentSession {
     else if (message.value.type === "upgrade") this.#upgrades.onReply(message.value);
     else if (message.value.type === "tap") this.#taps.onReply(message.value);
     else if (message.value.type === "storage") this.#onStorage();
+    else if (message.value.type === "revocations") this.#onRevocations(message.value);
     else this.#onAckOrNack(message.value);
+  }
+
+  #onRevocations({ confirmed, lines = [] }: RevocationsReply): void {
+    if (this.revocations === undefined || !this.#deps.revocations.handBack(this.host, lines))
+      this.close(CLOSE.badMessage, "unexpected or forged revocations");
+    else if (confirmed !== undefined) this.revocations.confirmed = confirmed;
   }
 
   #onStorage(): void {
@@ -304,8 +316,13 @@ export class AgentSession {
     return isOwed || hasMoved || epoch !== acked.epoch;
   }
 
+  offerRevocations(): void {
+    if (this.#isAdmitted) for (const message of this.revocations?.due() ?? []) this.#post(message);
+  }
+
   /** Sends the latest gossip members and keys, if they changed. */
   offerGossip(): void {
+    this.offerRevocations(); // first, or the agent could pass a new key on to a revoked host
     const message = this.#isAdmitted ? this.#members?.() : undefined;
     if (message !== undefined) this.#post(message);
   }
@@ -410,6 +427,8 @@ export class AgentSession {
     this.#capabilities = hello.capabilities;
     this.#agentVersion = hello.agentVersion;
     this.#members = this.#deps.gossip.feedFor(this.host, this.#localAddress, hello.members);
+    this.revocations =
+      hello.revocations && new RevocationFeed(this.#deps.revocations, hello.revocations);
     const { host, agentVersion, version } = hello;
     this.#deps.log.debug("agent session opened", {
       host,

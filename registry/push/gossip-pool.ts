@@ -1,7 +1,7 @@
 // Distributes the gossip pool to agents: the keys, every joined host's address, and this server at
 // the address that the agent connected to. Changes are batched into rounds, and each round sends a
 // delta to every agent (ADR 85).
-import type { PoolAccess, PoolTags } from "../../agent/api/session/gossip.ts";
+import type { KeysProof, PoolAccess, PoolTags } from "../../agent/api/session/gossip.ts";
 import type { ServerMessage } from "../../agent/api/session/session.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -40,6 +40,7 @@ export class GossipPool {
   readonly #deps: GossipPoolDeps;
   readonly #lists = new MemberLists();
   #keys: readonly string[] = [];
+  #proof: KeysProof | undefined;
   #hasServer = false;
   #all = this.#lists.of([]);
   /**
@@ -76,8 +77,9 @@ export class GossipPool {
     };
   }
 
-  setKeys(keys: readonly string[]): void {
-    if (keys.join() === this.#keys.join()) return;
+  setKeys(keys: readonly string[], proof?: KeysProof): void {
+    if (keys.join() === this.#keys.join() && proof?.signature === this.#proof?.signature) return;
+    this.#proof = proof;
     this.#keys = keys;
     this.#changed();
   }
@@ -140,8 +142,9 @@ export class GossipPool {
   #accessAt(address: string | undefined): PoolAccess {
     const server = this.#hasServer ? address : undefined;
     const access = this.#accesses.get(server) ?? {
-      tag: tagOf([...this.#keys, server ?? ""]),
+      tag: tagOf([...this.#keys, server ?? "", this.#proof?.signature ?? ""]),
       keys: this.#keys,
+      ...(this.#proof && { proof: this.#proof }),
       ...(server === undefined ? {} : { server }),
     };
     this.#accesses.set(server, access);

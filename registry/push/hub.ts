@@ -37,6 +37,7 @@ import { type Candidate, CloneDetector, type Verdict } from "./clone-detector.ts
 import { Debouncer } from "./debouncer.ts";
 import { GossipPool } from "./gossip-pool.ts";
 import type { DecisionFound } from "./pending-requests.ts";
+import { RevocationFeeds } from "./revocation/revocation-feeds.ts";
 
 /** The shortest pause between two pushes. */
 export const COALESCE_MS = 10;
@@ -90,6 +91,7 @@ export interface HubDeps {
 
 export class Hub {
   readonly gossip: GossipPool;
+  readonly revocations = new RevocationFeeds(() => this.#pushes.request());
   readonly capabilities = new HostCapabilities();
   readonly cloneDetector: CloneDetector;
   /** Called when a session becomes its host's active one. */
@@ -154,6 +156,7 @@ export class Hub {
       ...this.#deps,
       socket,
       gossip: this.gossip,
+      revocations: this.revocations,
       batchSigner: this.#batchSigner,
       latest: () => this.#latest,
       publishedAtMs: () => this.#publishedAtMs,
@@ -402,6 +405,7 @@ export class Hub {
   #push(): number {
     let pauseMs = 0;
     for (const session of [...this.#sessions.values()]) {
+      session.offerRevocations();
       session.offerCredentials();
       pauseMs += PAUSE_MS.session;
       if (session.offer()) pauseMs += PAUSE_MS.version;

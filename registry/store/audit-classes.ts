@@ -11,6 +11,7 @@ export type AuditClass = (typeof AUDIT_CLASSES)[number];
 export const AUDIT_PREFIX = {
   joinHost: "join host ",
   removeHost: "remove host ",
+  restoreRevocation: "restore the revocation of ",
   discover: "discover ",
   forget: "forget ",
   logIn: "log in ",
@@ -49,6 +50,7 @@ function classOfLine(user: string, line: string): AuditClass | undefined {
   const { joinHost, removeHost, discover, forget, logIn, logOut, tap, read } = AUDIT_PREFIX;
   const startsWith = (...prefixes: string[]) => prefixes.some((one) => line.startsWith(one));
   if (startsWith(joinHost)) return line.includes(AUDIT_INFIX.group) ? "scaling" : "hosts";
+  if (startsWith(AUDIT_PREFIX.restoreRevocation)) return "hosts";
   if (MACHINE.test(user)) {
     if (startsWith(removeHost)) return "scaling";
     return RETURN.test(line) ? "hosts" : undefined;

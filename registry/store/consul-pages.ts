@@ -28,6 +28,7 @@ export type Table =
   | "operator"
   | "discovered"
   | "task"
+  | "revocation"
   | "secret";
 /** Table, key, value. */
 export type RowChange = readonly [table: Table, key: string, value: unknown];

@@ -4,8 +4,10 @@ import {
   serviceKey,
   taskKey,
 } from "../../agent/api/operator/discovered.ts";
+import type { Revocation } from "../../agent/api/session/revocations.ts";
 import type { RowChange } from "./consul-pages.ts";
 import type { MeshTables } from "./consul-tables.ts";
+import { revocationKey } from "./revocation/ended-identities.ts";
 import {
   type Access,
   type AccessRows,
@@ -35,8 +37,16 @@ export function rowsOfCommit(change: Commit, before: MeshTables, version: number
   for (const service of change.putDiscovered) rows.push(rowOfService(service));
   for (const key of change.removeTasks ?? []) rows.push(["task", key, undefined]);
   for (const task of change.putTasks ?? []) rows.push(["task", taskKey(task), task]);
-  return rows;
+  const { removeRevocations = [], putRevocations = [] } = change;
+  const expired = removeRevocations.map((key): RowChange => ["revocation", key, undefined]);
+  return [...rows, ...expired, ...putRevocations.map(rowOfRevocation)];
 }
+
+export const rowOfRevocation = (one: Revocation): RowChange => [
+  "revocation",
+  revocationKey(one),
+  one,
+];
 
 function rowOfService(service: DiscoveredService): RowChange {
   const key = serviceKey(service);
@@ -53,6 +63,7 @@ export const rowsOfMesh = (
   ...state.allocations.map((one): RowChange => ["allocation", one.service, one]),
   ...state.discovered.map(rowOfService),
   ...(state.tasks ?? []).map((one): RowChange => ["task", taskKey(one), one]),
+  ...(state.revocations ?? []).map(rowOfRevocation),
   ...operators.map((one): RowChange => ["operator", one.name, one]),
   ...tokens.map((one): RowChange => ["token", one.secretSha256, one]),
   ...secrets.map((one): RowChange => ["secret", one.name, one]),

@@ -1,6 +1,7 @@
 // Converts the rows of all buckets to the tables of the Store interface, in the same order as the
 // embedded store.
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
+import type { Revocation } from "../../agent/api/session/revocations.ts";
 import type { Bucket } from "./consul-pages.ts";
 import type {
   Allocation,
@@ -18,6 +19,7 @@ export interface MeshTables {
   readonly allocations: readonly Allocation[];
   readonly discovered: readonly DiscoveredService[];
   readonly tasks: readonly DiscoveredTask[];
+  readonly revocations: readonly Revocation[];
   readonly operators: readonly OperatorRecord[];
   /** By the hash of its secret. */
   readonly tokens: ReadonlyMap<string, TokenRecord>;
@@ -45,6 +47,7 @@ export function tablesOf(buckets: Iterable<Bucket>): MeshTables {
     allocations: [...values<Allocation>("allocation")].sort((a, b) => a.index - b.index),
     discovered: values<DiscoveredService>("discovered"),
     tasks: values<DiscoveredTask>("task"),
+    revocations: values<Revocation>("revocation"),
     operators: values<OperatorRecord>("operator"),
     tokens: new Map(all<TokenRecord>("token")),
     secrets: values<SealedSecret>("secret"),

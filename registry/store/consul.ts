@@ -9,7 +9,13 @@ import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./a
 import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
 import { ConsulExchange } from "./consul-exchange.ts";
 import type { RowChange } from "./consul-pages.ts";
-import { accessOf, forgetDeadTokens, rowsOfAccess, rowsOfCommit } from "./consul-rows.ts";
+import {
+  accessOf,
+  forgetDeadTokens,
+  rowOfRevocation,
+  rowsOfAccess,
+  rowsOfCommit,
+} from "./consul-rows.ts";
 import { ConsulState, type ConsulStoreConfig, type ConsulStoreDeps } from "./consul-state.ts";
 import type { MeshTables } from "./consul-tables.ts";
 import { planJoins } from "./joins.ts";
@@ -88,7 +94,7 @@ export class ConsulStore implements Store {
 
   state(): Promise<MeshState> {
     const { head, tables } = this.#state.loaded;
-    const { resources, hosts, allocations, discovered, tasks, secrets } = tables;
+    const { resources, hosts, allocations, discovered, tasks, revocations, secrets } = tables;
     const { epoch, version } = head;
     return Promise.resolve({
       epoch,
@@ -98,6 +104,7 @@ export class ConsulStore implements Store {
       allocations,
       discovered,
       tasks,
+      revocations,
       secrets,
     });
   }
@@ -146,6 +153,7 @@ export class ConsulStore implements Store {
       if (!verdicts.some((verdict) => verdict.ok)) return err("all_refused");
       const rows = [
         ...putHosts.map((host): RowChange => ["host", host.name, host]),
+        ...plan.putRevocations.map(rowOfRevocation),
         ...putTokens.map((token): RowChange => ["token", token.secretSha256, token]),
       ];
       return ok({ rows, ...(audit === undefined ? {} : { audit }), value: () => undefined });

@@ -1,5 +1,8 @@
 // Decides a batch of joins, for both stores. Each join sees the hosts and used tokens of the joins
 // before it. Pure.
+
+import type { Revocation } from "../../agent/api/session/revocations.ts";
+import { revocationsOf } from "./revocation/ended-identities.ts";
 import {
   type HostRecord,
   hostOfUse,
@@ -20,6 +23,7 @@ export interface JoinPlan {
   /** In the order of the uses. */
   readonly verdicts: readonly JoinVerdict[];
   readonly putHosts: readonly HostRecord[];
+  readonly putRevocations: readonly Revocation[];
   /** Single-host tokens, marked as used. */
   readonly putTokens: readonly TokenRecord[];
   /** Undefined: nothing changes. */
@@ -34,6 +38,7 @@ export function planJoins(uses: readonly TokenUse[], stored: JoinLookups): JoinP
     if (group !== undefined) grown.set(group.name, (grown.get(group.name) ?? 0) + by);
   };
   const sizeOf = (group: string): number => stored.sizeOf(group) + (grown.get(group) ?? 0);
+  const putRevocations: Revocation[] = [];
   let audit: JoinPlan["audit"];
   const verdicts = uses.map((use) => {
     const { secretSha256, atMs, requestSha256 } = use;
@@ -44,11 +49,18 @@ export function planJoins(uses: readonly TokenUse[], stored: JoinLookups): JoinP
     if (token.group === undefined)
       tokens.set(secretSha256, { ...token, usedAtMs: atMs, requestSha256 });
     hosts.set(verdict.value.name, verdict.value);
+    putRevocations.push(...revocationsOf(holder, verdict.value, use));
     grow(holder, -1);
     grow(verdict.value, 1);
     audit ??= { user: token.createdBy, actions: [], atMs };
     audit.actions.push(joinLine(verdict.value));
     return verdict;
   });
-  return { verdicts, putHosts: [...hosts.values()], putTokens: [...tokens.values()], audit };
+  return {
+    verdicts,
+    putHosts: [...hosts.values()],
+    putTokens: [...tokens.values()],
+    putRevocations,
+    audit,
+  };
 }

@@ -8,6 +8,8 @@ import {
   serviceKey,
   taskKey,
 } from "../../agent/api/operator/discovered.ts";
+import type { Revocation } from "../../agent/api/session/revocations.ts";
+import { revocationKey } from "./revocation/ended-identities.ts";
 import { withRows } from "./sorted-rows.ts";
 import {
   type Allocation,
@@ -26,6 +28,7 @@ export class SqliteState {
   readonly #hosts: () => readonly HostRecord[];
   readonly #allocations: () => readonly Allocation[];
   readonly #discovered: () => readonly DiscoveredService[];
+  readonly #revocations: () => readonly Revocation[];
   readonly #tasks: () => readonly DiscoveredTask[];
 
   /** The tables must exist. */
@@ -40,6 +43,7 @@ export class SqliteState {
       padded(index),
     );
     this.#discovered = this.#mirror("discovered", "name", recordOf<DiscoveredService>, serviceKey);
+    this.#revocations = this.#mirror("revocation", "name", recordOf<Revocation>, revocationKey);
     this.#tasks = this.#mirror("task", "name", recordOf<DiscoveredTask>, taskKey);
   }
 
@@ -51,6 +55,7 @@ export class SqliteState {
       allocations: this.#allocations(),
       discovered: this.#discovered(),
       tasks: this.#tasks(),
+      revocations: this.#revocations(),
     };
   }
 

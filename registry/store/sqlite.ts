@@ -23,6 +23,7 @@ import { planJoins } from "./joins.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
 import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
 import { QUOTA_SCHEMA, SqliteQuotas } from "./quota/sqlite.ts";
+import { revocationKey } from "./revocation/ended-identities.ts";
 import { isBefore, StoreRolledBack } from "./rollback.ts";
 import { SqliteState } from "./sqlite-state.ts";
 import type {
@@ -35,6 +36,7 @@ import type {
   MeshState,
   OperatorRecord,
   Position,
+  RevocationChange,
   SealedSecret,
   Store,
   TokenRecord,
@@ -53,7 +55,7 @@ import {
   UNDO_CHANGES_MAX,
 } from "./store.ts";
 
-const SCHEMA_VERSION = 6;
+const SCHEMA_VERSION = 7;
 
 const SCHEMA = `
 create table position (id integer primary key check (id = 0), epoch integer not null, version integer not null) strict;
@@ -69,6 +71,7 @@ create table audit (log text not null, start integer not null, segment text not 
 create table undo_edits (version integer primary key, sealed text not null) strict;
 create table discovered (name text primary key, record text not null) strict, without rowid;
 create table task (name text primary key, record text not null) strict, without rowid;
+create table revocation (name text primary key, record text not null) strict, without rowid;
 create table secret (name text primary key, sealed text not null) strict, without rowid;
 ${MODULE_TABLE}
 ${QUOTA_SCHEMA}
@@ -183,6 +186,7 @@ export class SqliteStore implements Store {
       for (const host of change.putHosts) this.#putHost(host);
       this.#writeAllocations(change.putAllocations);
       this.#writeDiscovered(change);
+      this.#writeRevocations(change);
       this.#record(change, version);
       if (change.sealedEdits !== undefined) this.#saveEdits(change.sealedEdits, version);
       this.#run("update position set version = ?", [version]);
@@ -223,6 +227,14 @@ export class SqliteStore implements Store {
     for (const one of putDiscovered) put("discovered", serviceKey(one), one);
     for (const key of removeTasks) this.#run("delete from task where name = ?", [key]);
     for (const task of putTasks) put("task", taskKey(task), task);
+  }
+
+  #writeRevocations({ putRevocations = [], removeRevocations = [] }: RevocationChange): void {
+    for (const key of removeRevocations) this.#run("delete from revocation where name = ?", [key]);
+    for (const one of putRevocations) {
+      const row = [revocationKey(one), JSON.stringify(one)];
+      this.#run("insert or replace into revocation values (?, ?)", row);
+    }
   }
 
   #record(entry: AuditEntry, version: number): void {
@@ -276,7 +288,7 @@ export class SqliteStore implements Store {
 
   useTokens(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]> {
     const result = this.#transaction(() => {
-      const { verdicts, putHosts, putTokens, audit } = planJoins(uses, {
+      const { verdicts, putHosts, putTokens, putRevocations, audit } = planJoins(uses, {
         token: (secretSha256) => this.#token(secretSha256),
         host: (name) => this.#host(name),
         sizeOf: this.#sizeOf,
@@ -289,6 +301,7 @@ export class SqliteStore implements Store {
           token.secretSha256,
         ]);
       for (const host of putHosts) this.#putHost(host);
+      this.#writeRevocations({ putRevocations });
       const version = this.#position().version + 1;
       this.#record(audit, version);
       this.#run("update position set version = ?", [version]);

@@ -11,6 +11,7 @@ import type { Role } from "../../agent/api/operator/roles.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
+import type { Revocation } from "../../agent/api/session/revocations.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import type { AuditDetail, AuditSearch } from "./audit/reader.ts";
 import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
@@ -97,6 +98,8 @@ export interface HostRecord extends HostSettings {
   readonly joinKey?: string;
   /** Absent: it joined with a single-host token. */
   readonly group?: HostGroup;
+  /** How often each `NAMESPACE/ACCOUNT` was revoked in this membership. Absent: never. */
+  readonly grantGenerations?: { readonly [account: string]: number };
   /** Its latest step of `meshctl adopt --apply`. */
   readonly step?: StepRecord;
 }
@@ -228,6 +231,8 @@ export interface MeshState extends Position {
   readonly discovered: readonly DiscoveredService[];
   /** Sorted by taskKey(); absent: none. */
   readonly tasks?: readonly DiscoveredTask[];
+  /** Sorted by revocationKey(), and may include expired ones; absent: none. */
+  readonly revocations?: readonly Revocation[];
   /** Sorted by name. */
   readonly secrets: readonly SealedSecret[];
 }
@@ -241,7 +246,13 @@ export interface DiscoveredChange {
   readonly removeTasks?: readonly string[];
 }
 
-export interface Commit extends DiscoveredChange {
+export interface RevocationChange {
+  readonly putRevocations?: readonly Revocation[];
+  /** By revocationKey(). */
+  readonly removeRevocations?: readonly string[];
+}
+
+export interface Commit extends DiscoveredChange, RevocationChange {
   /** The version the change was computed from. */
   readonly expectVersion: number;
   readonly put: readonly ResourceDocument[];
@@ -275,6 +286,8 @@ export interface TokenUse {
   readonly requestSha256?: string;
   /** See HostRecord. */
   readonly joinKey?: string;
+  /** For the revocation of a group member that this host replaces. Default: 0. */
+  readonly returnGraceMs?: number;
 }
 
 export type TokenRefusal =
@@ -486,6 +499,7 @@ function hostOfSingleUse(
     ...settingsOf(token, before),
     ...(use.joinKey === undefined ? {} : { joinKey: use.joinKey }),
     memberSinceMs: before?.memberSinceMs ?? memberSince(use.atMs),
+    ...(before?.grantGenerations && { grantGenerations: before.grantGenerations }),
     ...(before?.minIssuedAtMs === undefined
       ? {}
       : { minIssuedAtMs: Math.min(before.minIssuedAtMs, use.atMs) }),

@@ -64,6 +64,8 @@ afterEach(async () => {
   rmSync(directory, { recursive: true });
 });
 
+const joinedAtMs = Date.now() - 30 * DAY_MS;
+
 /** Stores hosts that joined a month ago. Call it before the server starts. */
 async function withMembers(...names: readonly string[]): Promise<void> {
   const store = new SqliteStore({
@@ -71,7 +73,6 @@ async function withMembers(...names: readonly string[]): Promise<void> {
     epoch: 1,
     replaceEpoch: false,
   });
-  const joinedAtMs = Date.now() - 30 * DAY_MS;
   const { version } = await store.position();
   await store.commit({
     expectVersion: version,
@@ -99,7 +100,7 @@ async function withMembers(...names: readonly string[]): Promise<void> {
 async function certificateOf(identity: string, days: number, ca = directory): Promise<Credentials> {
   const { csrPem, keyPem } = await createCsr(identity);
   const issuer = await issuerAt(ca, Date.now() - days * DAY_MS);
-  const grant = { name: "vm1", serviceAccounts: ["default/web"] };
+  const grant = { name: "vm1", serviceAccounts: ["default/web"], memberSinceMs: joinedAtMs };
   const issued = await issuer.issue(csrPem, grant);
   if (!issued.ok) throw new Error(issued.error);
   return { cert: issued.value.certificates.join(""), key: keyPem };

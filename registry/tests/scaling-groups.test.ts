@@ -113,7 +113,7 @@ test("an absent host is removed, its name is freed, and its certificates stay in
 
 test("a certificate of another membership is denied even if it is newer, as a partitioned server would issue it", async () => {
   await server.join(await server.token(), "web-1");
-  await server.join(await server.token({ ...ONE_HOST, host: "pet" }), "pet");
+  const pet = await server.join(await server.token({ ...ONE_HOST, host: "pet" }), "pet");
   const files = new CaFiles(directory);
   const issuer = await Issuer.open(TRUST_DOMAIN, { files, nowMs: () => Date.now() + 60_000 });
   const statusWith = async (name: string, group?: { readonly membership: string }) => {
@@ -123,7 +123,7 @@ test("a certificate of another membership is denied even if it is newer, as a pa
   };
   const earlier = { membership: "0".repeat(20) };
   expect([await statusWith("web-1", earlier), await statusWith("web-1")]).toEqual([401, 401]);
-  expect([await statusWith("pet", earlier), await statusWith("pet")]).toEqual([401, 200]);
+  expect([await statusWith("pet", earlier), await statusOf(pet.own)]).toEqual([401, 200]);
 });
 
 test("a host that delays the body of a renewal until it is removed gets no certificate", async () => {

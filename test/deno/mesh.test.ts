@@ -68,6 +68,10 @@ function underDeno(runtime: string): void {
     expect(suite("observability/audit", "^each collector")).toBe(2);
   });
 
+  test("a revocation reaches every agent, by session or by gossip", () => {
+    expect(suite("security/revocation-gossip")).toBe(1);
+  });
+
   test("an agent checks requests with a rate limit service", () => {
     expect(suite("traffic/rate-limit-service", "^concurrent")).toBe(1);
   });

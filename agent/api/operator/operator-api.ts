@@ -74,7 +74,8 @@ export interface GrantView {
 }
 /** POST /v1/hosts/:name/grants. `set` replaces all grants. */
 export interface GrantRequest {
-  readonly change: "add" | "remove" | "set";
+  /** `reissue` keeps the grants, and revokes their current certificates. */
+  readonly change: "add" | "remove" | "set" | "reissue";
   readonly serviceAccounts: readonly string[];
 }
 export interface GrantResponse extends GrantView {

@@ -20,6 +20,25 @@ export interface GossipPeer {
   readonly generation?: string;
 }
 
+/** Orders and authenticates a set of keys, so that hosts can pass it on (ADR 124). */
+export interface KeysProof {
+  /** The store's epoch, and a count of the key changes. */
+  readonly epoch: number;
+  readonly generation: number;
+  /** The revocation list's public key, and its signature of keysStatement(). */
+  readonly signer: string;
+  readonly signature: string;
+}
+export type KeysVersion = Pick<KeysProof, "epoch" | "generation">;
+
+export const keysStatement = (
+  keys: readonly string[],
+  { epoch, generation }: KeysVersion,
+): string => `gossip ${epoch} ${generation} ${keys.join(" ")}`;
+
+export const areKeysNewer = (a: KeysVersion, b: KeysVersion): boolean =>
+  (a.epoch - b.epoch || a.generation - b.generation) > 0;
+
 export interface GossipView {
   /** Keys of 32 bytes, in base64. The first encrypts, and all of them decrypt. */
   readonly keys: readonly string[];
@@ -46,6 +65,7 @@ export interface PoolAccess {
   readonly tag: string;
   /** As in GossipView. */
   readonly keys: readonly string[];
+  readonly proof?: KeysProof | undefined;
   /** The config server's gossip address. Absent: it is not a member. */
   readonly server?: string;
 }

@@ -11,6 +11,7 @@ import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { EdgeReport } from "./edges.ts";
 import type { MemberChange, PoolTags } from "./gossip.ts";
 import type { ReportReply } from "./host-report.ts";
+import type { RevocationsMessage, RevocationsReply, Summary } from "./revocations.ts";
 import type { ServerList } from "./server-list.ts";
 import type { TapReply } from "./taps.ts";
 import type { TrustUpdate } from "./trust.ts";
@@ -248,6 +249,8 @@ export type AgentMessage =
       readonly chunks: readonly string[];
       /** The gossip member list that the agent already has. Absent: none. */
       readonly members?: PoolTags | undefined;
+      /** The revocations that the agent already has. Absent: it wants none. */
+      readonly revocations?: Summary | undefined;
       readonly storage?: StorageReport | undefined;
     }
   /** The version is enforced. The agent does not wait for the disk. */
@@ -271,6 +274,7 @@ export type AgentMessage =
   | RolloutReport
   | ReportReply
   | UpgradeReply
+  | RevocationsReply
   | TapReply
   | DecisionReply;
 
@@ -304,6 +308,7 @@ export type ServerMessage =
     }
   | ServerList
   | TrustUpdate
+  | RevocationsMessage
   /** See host-report.ts. */
   | { readonly type: "report"; readonly requestId: number }
   /** See upgrades.ts. */

@@ -18,6 +18,7 @@ import {
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Control } from "../control.ts";
 import type { OutputCerts } from "../identity/output-certs.ts";
+import type { HostRevocations } from "../state/host-revocations.ts";
 import type { AgentOptions } from "../state/options.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
 import type { MetricItem, MetricsPusher, MetricsPusherDeps } from "./metrics-pusher.ts";
@@ -34,6 +35,7 @@ export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
   readonly random: Random;
   readonly files: StateFiles;
   control(): Control | undefined;
+  readonly revocations?: HostRevocations;
   series(): readonly TableView[];
   status(): AgentStatus;
   isReady(): boolean;

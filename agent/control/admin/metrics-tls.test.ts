@@ -1,6 +1,7 @@
 // Tests mTLS authentication of scrapers on the metrics port.
 
 import { afterAll, expect, test } from "bun:test";
+import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { connect as connectPlain } from "node:net";
 import { connect } from "node:tls";
@@ -11,16 +12,19 @@ import { type TestLeaf, testCa, testLeaf } from "../../../test/support/security/
 import { SILENT_LOG } from "../../base/log.ts";
 import { listenOn } from "../../os/tcp/listening-socket.ts";
 import { serveLocally } from "../../os/tcp/local-http.ts";
+import { RevocationList } from "../../pki/revocation-list.ts";
 import { MetricsTls } from "./metrics-tls.ts";
 
 const idOf = (account: string) => [`spiffe://cluster.local/ns/monitoring/sa/${account}`];
 const root = await testCa();
 const timers = new VirtualClock();
 let aheadMs = 0;
+const list = new RevocationList();
 const tls = new MetricsTls(
   { metricsScrapers: ["monitoring/prometheus"] },
   {
     control: () => undefined,
+    revocations: { list },
     files: stateFilesIn("/nonexistent"),
     clock: { nowMs: () => timers.nowMs(), wallMs: () => Date.now() + aheadMs },
     timers,
@@ -73,6 +77,17 @@ test("a keep-alive connection closes when its certificate has expired", async ()
   const status = await request();
   aheadMs = 0;
   expect(status).toBe("closed");
+});
+
+test("a keep-alive connection closes when its certificate is revoked", async () => {
+  const leaf = await testLeaf(root, idOf("prometheus"));
+  const request = client(leaf);
+  expect(await request()).toBe("200");
+  const id = new X509Certificate(leaf.certificates[0] ?? "").serialNumber
+    .toLowerCase()
+    .slice(0, 20);
+  list.add(`${"A".repeat(86)} revoke ${id} 1 1 removed vm1 * 0`);
+  expect(await request()).toBe("closed");
 });
 
 test("idle clients do not block a scraper, and are closed", async () => {

@@ -15,12 +15,14 @@ import type { Clock, Timers } from "../../base/clock.ts";
 import { FairSet } from "../../base/fair-set.ts";
 import type { Log } from "../../base/log.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
+import { isRevoked } from "../../base/net/revoked-serials.ts";
 import type { StateFiles } from "../../io/state-files.ts";
 import type { MakeListener } from "../../os/tcp/local-http.ts";
 import type { ServerClient } from "../client/server-client.ts";
 import { type OwnCertificate, uriIn } from "../client/server-tls.ts";
 import { PkiCertificateMaker } from "../identity/csr.ts";
 import { RetriedTask } from "../identity/retried-task.ts";
+import type { HostRevocations } from "../state/host-revocations.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
 import type { AdminResponse } from "./routes.ts";
 
@@ -39,6 +41,7 @@ interface Deps {
   control():
     | { readonly client: ServerClient; readonly host: { readonly trustDomain: string } }
     | undefined;
+  readonly revocations?: Pick<HostRevocations, "list">;
   readonly files: StateFiles;
   readonly clock: Clock;
   readonly timers: Timers;
@@ -179,7 +182,9 @@ export class MetricsTls {
     const isVerified =
       socket instanceof TLSSocket && socket.authorized && !socket.isSessionReused();
     const certificate = isVerified ? socket.getPeerX509Certificate() : undefined;
-    const isValid = Date.parse(certificate?.validTo ?? "") > this.#deps.clock.wallMs();
+    const isValid =
+      Date.parse(certificate?.validTo ?? "") > this.#deps.clock.wallMs() &&
+      !isRevoked(certificate?.serialNumber ?? "", this.#deps.revocations?.list.ids ?? new Set());
     if (certificate !== undefined && !isValid) socket.destroy(); // the scraper reconnects with its renewed certificate
     const account = accountOf(uriIn(certificate?.subjectAltName ?? "") ?? "");
     if (isValid && this.#config.metricsScrapers.includes(account ?? "")) return undefined;

@@ -16,6 +16,7 @@ import { CrossNetworkHosts } from "./cross-network-hosts.ts";
 import type { GossipDeps, GossipSession } from "./gossip-session.ts";
 import { type HostHealth, HostHealthTable } from "./host-health.ts";
 import { PoolList } from "./member-list.ts";
+import type { SyncDeps } from "./revocation-sync.ts";
 
 export interface GossipPoolConfig {
   readonly hasIpv6: boolean;
@@ -23,7 +24,9 @@ export interface GossipPoolConfig {
   readonly address?: string | undefined;
 }
 
-export interface GossipPoolDeps extends Pick<GossipDeps, "onAnnouncement"> {
+export interface GossipPoolDeps
+  extends Pick<GossipDeps, "onAnnouncement">,
+    Pick<SyncDeps, "revocations" | "control"> {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly random: Random;
@@ -100,6 +103,7 @@ export class GossipPool {
       {
         ...this.#deps,
         heartbeats: this.#heartbeats,
+        sync: { ...this.#deps, list: this.list },
         isCalled: (host) => this.#hosts.hasEndpoints(host),
         onHealth: (host, health) => this.#setHealth(host, health),
       },

@@ -9,6 +9,7 @@ import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import { STREAM_BYTES_MAX } from "../../membership/codec.ts";
+import type { GossipNet } from "../../membership/gossip-net.ts";
 import { Keyring } from "../../membership/keyring.ts";
 import type { MemberView } from "../../membership/member.ts";
 import type { HeartbeatEndpoint } from "../../membership/neighbours.ts";
@@ -17,6 +18,7 @@ import { GossipSocket } from "../../os/udp/gossip-socket.ts";
 import type { HeartbeatEvent } from "../supervisor/thread-messages.ts";
 import type { HostHealth } from "./host-health.ts";
 import type { Pool } from "./member-list.ts";
+import { RevocationSync, type SyncDeps } from "./revocation-sync.ts";
 
 export interface GossipConfig {
   /** If true, a predecessor holds the port until this process serves. */
@@ -37,6 +39,8 @@ export interface GossipDeps {
   readonly heartbeats: HeartbeatEndpoint | undefined;
   /** See Announcements.receive(). */
   onAnnouncement?(text: string, forward: () => void): string | undefined;
+  /** Absent in a config server. */
+  readonly sync?: SyncDeps;
   /** As in SwimDeps. */
   isCalled?(host: string): boolean;
   /** Called when traffic to that host should stop or resume. */
@@ -53,17 +57,23 @@ const HANDOVER_RETRY_MS = 20;
 const HANDOVER_TRIES = 1_500;
 const ANNOUNCEMENT_FANOUT = 4;
 const REPLY_BYTES_MAX = 32;
+/** All hosts get the keys of a restored server within this time. */
+const NEW_EPOCH_STEP_MS = 10_000;
 
 export class GossipSession {
   readonly #config: GossipConfig;
   readonly #deps: GossipDeps;
   readonly #keyring = new Keyring([], randomBytes);
   readonly #swim: Swim;
+  readonly #sync: RevocationSync | undefined;
   #socket: GossipSocket | undefined;
   #isStarted = false;
   #isStopped = false;
   #retry: Timer | undefined;
   #keys: readonly string[] | undefined;
+  #epoch: number | undefined;
+  /** The key from before a restore, while it is being replaced. */
+  #earlier: { readonly key: string; readonly encrypts: boolean; readonly timer: Timer } | undefined;
   #warning: AgentWarning | undefined;
 
   /**
@@ -79,17 +89,19 @@ export class GossipSession {
   private constructor(config: GossipConfig, deps: GossipDeps) {
     this.#config = config;
     this.#deps = deps;
+    const net: GossipNet = {
+      send: ({ address, port }, bytes) => this.#socket?.send(address, port, bytes),
+      request: ({ address, port }, bytes, onReply) =>
+        this.#socket?.request(address, port, bytes, onReply),
+    };
+    this.#sync = deps.sync && new RevocationSync(config.name, net, deps.sync);
     this.#swim = new Swim(
       { name: config.name, server: SERVER_MEMBER },
       {
         ...deps,
         randomBytes,
         keyring: this.#keyring,
-        net: {
-          send: ({ address, port }, bytes) => this.#socket?.send(address, port, bytes),
-          request: ({ address, port }, bytes, onReply) =>
-            this.#socket?.request(address, port, bytes, onReply),
-        },
+        net,
         onChange: (member) => this.#changed(member),
         onOwnClock: (aheadMs) => this.#onClockSkew(aheadMs),
       },
@@ -101,9 +113,11 @@ export class GossipSession {
     const socket = new GossipSocket(
       { address, port, hasIpv6, streamBytesMax: STREAM_BYTES_MAX },
       {
-        onDatagram: (bytes) => this.#swim.receive(bytes),
+        onDatagram: (bytes) => this.#sync?.receive(bytes) || this.#swim.receive(bytes),
         onRequest: (bytes) =>
-          isAnnouncement(bytes) ? this.#onAnnouncement(bytes) : this.#swim.respond(bytes),
+          isAnnouncement(bytes)
+            ? this.#onAnnouncement(bytes)
+            : (this.#sync?.respond(bytes) ?? this.#swim.respond(bytes)),
       },
     );
     try {
@@ -131,11 +145,32 @@ export class GossipSession {
     if (this.#socket === undefined || this.#keys === undefined) return;
     this.#isStarted = true;
     this.#swim.start();
+    this.#sync?.start();
   }
 
-  update({ keys, roster }: Pool): void {
-    if (keys !== this.#keys) this.#keyring.replace(keys.map((key) => Buffer.from(key, "base64")));
+  /** A restored server lacks the key in use, so each host runs the rotation's steps itself. */
+  #retainKey(key: string | undefined, encrypts: boolean): void {
+    const next = (): void => this.#retainKey(encrypts ? key : undefined, false);
+    this.#earlier?.timer.cancel();
+    this.#earlier =
+      key === undefined
+        ? undefined
+        : { key, encrypts, timer: this.#deps.timers.after(NEW_EPOCH_STEP_MS, next) };
+    this.#fillKeyring();
+  }
+
+  #fillKeyring(): void {
+    const keys = [...(this.#keys ?? [])];
+    if (this.#earlier) keys.splice(this.#earlier.encrypts ? 0 : 1, 0, this.#earlier.key);
+    this.#keyring.replace(keys.map((key) => Buffer.from(key, "base64")));
+  }
+
+  update({ keys, proof, roster }: Pool): void {
+    const before = this.#keys;
     this.#keys = keys;
+    if (proof?.epoch !== this.#epoch) this.#retainKey(before?.[0], true);
+    else if (keys !== before) this.#fillKeyring();
+    this.#epoch = proof?.epoch;
     // Clear gossip's verdict on removed members. From now on, only the snapshot decides about their
     // endpoints.
     for (const name of this.#swim.setMembers(roster)) this.#deps.onHealth(name, "up");
@@ -232,6 +267,8 @@ export class GossipSession {
     this.#isStopped = true;
     this.#retry?.cancel();
     this.#swim.stop();
+    this.#sync?.stop();
+    this.#earlier?.timer.cancel();
     this.#socket?.close();
   }
 

@@ -6,10 +6,12 @@ import {
   type GossipPeer,
   type GossipView,
   isPoolTag,
+  type KeysProof,
   type MemberChange,
   type PoolAccess,
   peerOfEntry,
 } from "../../api/session/gossip.ts";
+import { isCount, isSigner } from "../../api/session/revocations.ts";
 import { ipFamily } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 
@@ -45,10 +47,17 @@ export function parseMemberChange(fields: Fields): Result<MemberChange, string> 
 }
 
 function parseAccess(value: unknown): PoolAccess | undefined {
-  const { tag, keys, server } = (value ?? {}) as Fields;
+  const { tag, keys, proof, server } = (value ?? {}) as Fields;
   if (!isPoolTag(tag) || !areKeys(keys)) return undefined;
-  if (server === undefined) return { tag, keys };
-  return isAddress(server) ? { tag, keys, server } : undefined;
+  if (proof !== undefined && !isKeysProof(proof)) return undefined;
+  const access = { tag, keys, ...(proof && { proof }) };
+  if (server === undefined) return access;
+  return isAddress(server) ? { ...access, server } : undefined;
+}
+
+export function isKeysProof(value: unknown): value is KeysProof {
+  const { epoch, generation, signer, signature } = (value ?? {}) as Fields;
+  return isCount(epoch) && isCount(generation) && isSigner(signer) && typeof signature === "string";
 }
 
 function isPeer(value: unknown): value is GossipPeer {
@@ -66,7 +75,7 @@ const isAddress = (value: unknown): value is string =>
   typeof value === "string" && ipFamily(value) !== 0;
 const isList = (value: unknown): value is readonly unknown[] =>
   Array.isArray(value) && value.length <= GOSSIP_MEMBERS_MAX;
-const areKeys = (value: unknown): value is readonly string[] =>
+export const areKeys = (value: unknown): value is readonly string[] =>
   Array.isArray(value) &&
   value.length <= GOSSIP_KEYS_MAX &&
   value.every((key) => typeof key === "string" && KEY.test(key));

@@ -2,8 +2,10 @@
 // are persisted (mode 0600), so that a restarted agent can rejoin without a server, and needs no
 // full list from one.
 import {
+  areKeysNewer,
   GOSSIP_MEMBERS_MAX,
   isPoolTag,
+  type KeysProof,
   type MemberChange,
   type PoolAccess,
   type PoolTags,
@@ -16,11 +18,12 @@ import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { StateFiles } from "../../io/state-files.ts";
 import { Roster } from "../../membership/roster.ts";
-import { parseGossipView } from "./gossip-view.ts";
+import { isKeysProof, parseGossipView } from "./gossip-view.ts";
 
 export interface Pool {
   /** As in GossipView. */
   readonly keys: readonly string[];
+  readonly proof?: KeysProof | undefined;
   readonly roster: Roster;
 }
 
@@ -65,7 +68,8 @@ export class PoolList {
   /** Applies a delta. On error, the pool is unchanged and the tags are cleared. */
   apply({ from, to, put, remove, access }: MemberChange): Result<void, string> {
     const base = from !== undefined && from === this.tags?.list ? this.pool : undefined;
-    const keys = access?.keys ?? base?.keys;
+    const { keys, proof } =
+      (this.#hasNewerKeys(access?.proof) ? this.pool : (access ?? base)) ?? {};
     const accessTag = access?.tag ?? this.tags?.access;
     if ((from !== undefined && base === undefined) || !keys || !accessTag)
       return this.#reject("a member change does not apply to this host's member list");
@@ -73,8 +77,14 @@ export class PoolList {
     const hosts = base?.roster.changed(peers, remove) ?? Roster.of(peers);
     const roster = access === undefined ? hosts : withServer(hosts, access);
     if (roster.size > GOSSIP_MEMBERS_MAX) return this.#reject("the member list is too long");
-    this.set({ keys, roster }, { list: to, access: accessTag });
+    this.set({ keys, proof, roster }, { list: to, access: accessTag });
     return ok(undefined);
+  }
+
+  /** A peer or another server may be ahead of this session's server. */
+  #hasNewerKeys(offered: KeysProof | undefined): boolean {
+    const own = this.pool?.proof;
+    return own !== undefined && own.signer === offered?.signer && areKeysNewer(own, offered);
   }
 
   /** Passes the newest list to the state files without the usual delay. */
@@ -85,7 +95,10 @@ export class PoolList {
     if (!this.#isUnsaved || pool === undefined) return;
     this.#isUnsaved = false;
     const members = pool.roster.entries.map(({ ringPosition: _, ...member }) => member);
-    void this.#deps.files?.store(FILE, `${JSON.stringify({ keys: pool.keys, members, tags })}\n`);
+    void this.#deps.files?.store(
+      FILE,
+      `${JSON.stringify({ keys: pool.keys, proof: pool.proof, members, tags })}\n`,
+    );
   }
 
   #reject(reason: string): Result<void, string> {
@@ -115,12 +128,16 @@ export class PoolList {
   async #read(): Promise<void> {
     const text = await this.#deps.files?.read(FILE, FILE_BYTES_MAX);
     if (!text || this.pool !== undefined) return;
-    const stored = JSON.parse(text) as { readonly tags?: Partial<PoolTags> };
+    const stored = JSON.parse(text) as {
+      readonly tags?: Partial<PoolTags>;
+      readonly proof?: unknown;
+    };
     const view = parseGossipView(stored);
     if (!view.ok) throw new Error(view.error);
     const { list, access } = stored.tags ?? {};
     this.tags = isPoolTag(list) && isPoolTag(access) ? { list, access } : undefined;
-    this.pool = { keys: view.value.keys, roster: Roster.of(view.value.members) };
+    const proof = isKeysProof(stored.proof) ? stored.proof : undefined;
+    this.pool = { keys: view.value.keys, proof, roster: Roster.of(view.value.members) };
     this.#deps.onChange(this.pool);
   }
 }

@@ -44,6 +44,7 @@ export interface IdentityDeps {
   readonly files: IdentityFiles;
   readonly client: ServerClient;
   readonly maker: CertificateMaker;
+  readonly revocations?: { isRevoked(issued: IssuedIdentity): boolean } | undefined;
   readonly trust: TrustBundle;
   readonly clock: Clock;
   readonly timers: Timers;
@@ -168,7 +169,7 @@ export class CertificateRenewer {
 
   /** The latest TrustUpdate, once all certificates are under its issuing root. */
   get trustSequence(): number | undefined {
-    return [...this.#wanted.values()].some((one) => one.hasOtherRoot)
+    return [...this.#wanted.values()].some((one) => one.hasOtherRoot && !this.#isRevoked(one))
       ? undefined
       : this.#update?.sequence;
   }
@@ -203,6 +204,17 @@ export class CertificateRenewer {
       wanted.renewAtMs = Math.min(wanted.renewAtMs, this.#deps.clock.nowMs() + delayMs);
   }
 
+  /** Requests new certificates for the revoked ones. The server decides whether the grant remains. */
+  renewRevoked(): void {
+    for (const wanted of this.#wanted.values())
+      if (wanted.renewAtMs > 0 && this.#isRevoked(wanted)) wanted.renewAtMs = wanted.retryAtMs = 0;
+    this.#poll();
+  }
+
+  #isRevoked({ current }: Wanted): boolean {
+    return current !== undefined && this.#deps.revocations?.isRevoked(current) === true;
+  }
+
   /**
    * Sets the SPIFFE IDs of the local workloads, and deletes all others, also from disk. Resolves
    * when all have a certificate. A rejection can delay that indefinitely, so callers need a
@@ -230,7 +242,7 @@ export class CertificateRenewer {
    */
   #retrySoon(): void {
     for (const wanted of this.#wanted.values())
-      if (wanted.current === undefined) this.#endBackoff(wanted);
+      if (wanted.current === undefined || wanted.renewAtMs === 0) this.#endBackoff(wanted);
   }
 
   #endBackoff(wanted: Wanted): void {
@@ -277,7 +289,7 @@ export class CertificateRenewer {
     wanted.current = current;
     wanted.previous = previous;
     wanted.renewAtWallMs = isSkewed ? (wallMs + current.notAfterMs) / 2 : signedAtMs + afterMs;
-    wanted.renewAtMs = clock.nowMs() + afterMs;
+    wanted.renewAtMs = this.#isRevoked(wanted) ? 0 : clock.nowMs() + afterMs;
     wanted.retryAtMs = isNew ? clock.nowMs() + RETRY_BASE_MS : 0;
     wanted.backoff.reset();
     this.#checkRoot(wanted, POLL_INTERVAL_MS); // a lagging server may have signed it

@@ -1,4 +1,6 @@
 // Parses and validates the config server's session messages: size limits and known shapes.
+
+import { isRevocationsMessage } from "../../api/session/revocations.ts";
 import { parseServerList } from "../../api/session/server-list.ts";
 import { MESSAGE_BYTES_MAX, type ServerMessage } from "../../api/session/session.ts";
 import { parseTrustUpdate } from "../../api/session/trust.ts";
@@ -31,6 +33,8 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
       const change = parseMemberChange(message);
       return change.ok ? ok({ type: "members", ...change.value }) : change;
     }
+    case "revocations":
+      return isRevocationsMessage(message) ? ok(message) : err("malformed revocations");
     case "decision":
       return parseDecisionRequest(message);
     case "report":

@@ -36,6 +36,7 @@ import { Serial } from "../../base/serial.ts";
 import { type ConfigApplier, isAbandoned, reasonsOf } from "../config/applier.ts";
 import type { PoolList } from "../gossip/member-list.ts";
 import type { GatewaySecrets } from "../identity/gateway-secrets.ts";
+import type { HostRevocations } from "../state/host-revocations.ts";
 import { RECONNECT_MAX_MS, ServerChoice } from "../state/server-choice.ts";
 import { type ArrivedVersion, DeltaReader, type VerifySigned } from "./delta-reader.ts";
 import { parseServerMessage } from "./server-messages.ts";
@@ -80,6 +81,7 @@ export interface SessionDeps {
   readonly verifySigned: VerifySigned;
   /** If undefined, this agent ignores gossip member lists. */
   readonly pool?: Pick<PoolList, "tags" | "apply"> | undefined;
+  readonly revocations?: HostRevocations | undefined;
   /** Explains one of this host's denials. */
   explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
   /** Serves `meshctl tap` and `meshctl logs`. If undefined, they are unsupported. */
@@ -285,6 +287,7 @@ export class ServerSession {
       receipt: applier.receipt,
       chunks: this.#deltas.startSession(applier.unitHashes),
       members: pool?.tags,
+      revocations: this.#deps.revocations?.startSession(),
       storage: this.#takeStorageReport(attempt),
     });
     this.#keepAlive(attempt);
@@ -333,6 +336,10 @@ export class ServerSession {
     }
     if (message.value.type === "report") {
       void this.#reportOwn(attempt, message.value.requestId);
+      return;
+    }
+    if (message.value.type === "revocations") {
+      this.#deps.revocations?.receive(message.value, (reply) => this.#send(attempt, reply));
       return;
     }
     if (message.value.type === "tap") {

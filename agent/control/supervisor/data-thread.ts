@@ -98,6 +98,8 @@ export interface Thread extends ScaledThread {
   series: ThreadSeries | undefined;
   serving: { epoch: number; version: number };
   isDrained: boolean;
+  /** The `requestId` of the last `revoked` message that it has applied. */
+  revokedId?: number;
   tid: number | undefined;
   descriptors: LeftBehind["descriptors"] | undefined;
   resources: LeftBehind["resources"];

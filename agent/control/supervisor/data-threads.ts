@@ -58,6 +58,8 @@ export class DataThreads {
   readonly #threads: Thread[] = [];
   #accessLog: AccessLogMode | undefined;
   #keys: ThreadKeys | undefined;
+  #revoked: Extract<ToThread, { type: "revoked" }> | undefined;
+  #whenRevoked: PromiseWithResolvers<void> | undefined;
   #snapshot: Snapshot | undefined;
   #containers: ContainerNames | undefined;
   #unstoredFiles: readonly FileContent[] = [];
@@ -166,6 +168,7 @@ export class DataThreads {
     const accessLog = this.#accessLog ?? config.accessLog;
     handle.send({ type: "start", config: { ...config, accessLog } });
     if (this.#deps.log.isDebug) handle.send({ type: "debug", isOn: true });
+    if (this.#revoked !== undefined) handle.send(this.#revoked);
     if (this.#keys !== undefined) handle.send({ type: "keys", keys: this.#keys });
     if (this.#unstoredFiles.length > 0)
       handle.send({ type: "unstored_files", files: this.#unstoredFiles });
@@ -279,6 +282,10 @@ export class DataThreads {
       case "host_lost":
         this.#deps.onHostLost(message.host);
         return;
+      case "revoked":
+        thread.revokedId = message.requestId;
+        this.#notifyRevoked();
+        return;
       case "keys_wanted":
         this.#deps.issuerKeys.wanted(message.url);
         return;
@@ -299,6 +306,7 @@ export class DataThreads {
         return;
       case "drained":
         thread.isDrained = true;
+        this.#notifyRevoked();
         thread.resources = message.resources;
         if (this.#whenDrained === undefined) thread.handle.end("it has nothing left to do");
         else if (this.#isShrinking) this.shrink();
@@ -354,6 +362,23 @@ export class DataThreads {
       (t) => t.serving.epoch === epoch && t.serving.version === version,
     );
     if (all) this.#deps.onServing(epoch, version);
+  }
+
+  /** Resolves when every thread rejects these ids, and has reset their connections. */
+  setRevoked(ids: readonly string[]): Promise<void> {
+    this.#revoked = { type: "revoked", requestId: (this.#revoked?.requestId ?? 0) + 1, ids };
+    for (const thread of this.#threads) thread.handle.send(this.#revoked);
+    this.#whenRevoked ??= Promise.withResolvers();
+    return this.#whenRevoked.promise;
+  }
+  #notifyRevoked(): void {
+    const id = this.#revoked?.requestId;
+    if (!this.#threads.every((one) => one.isDrained || one.revokedId === id)) return;
+    this.#whenRevoked?.resolve();
+    this.#whenRevoked = undefined;
+  }
+  get revoked(): readonly string[] | undefined {
+    return this.#revoked?.ids;
   }
 
   setKeys(keys: ThreadKeys): void {

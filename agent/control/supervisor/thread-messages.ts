@@ -175,6 +175,8 @@ export type ToThread =
   | { readonly type: "quota"; readonly quota: QuotaToThread }
   | { readonly type: "start"; readonly config: ThreadConfig }
   | { readonly type: "keys"; readonly keys: ThreadKeys }
+  /** All revoked ids (revoked-serials.ts). The reply is `revoked`, with the same `requestId`. */
+  | { readonly type: "revoked"; readonly requestId: number; readonly ids: readonly string[] }
   /** Each chunk is acknowledged. */
   | { readonly type: "snapshot"; readonly piece: SnapshotPiece }
   | { readonly type: "access_log"; readonly mode: AccessLogMode }
@@ -278,6 +280,7 @@ export type FromThread =
   | { readonly type: "name_used"; readonly name: string }
   /** No gateway can reach this host of another network. */
   | { readonly type: "host_lost"; readonly host: string }
+  | { readonly type: "revoked"; readonly requestId: number }
   /** A token needs newer keys from this URL than the thread has. */
   | { readonly type: "keys_wanted"; readonly url: string }
   | { readonly type: "name_news"; readonly news: ResolutionEvent }

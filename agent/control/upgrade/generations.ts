@@ -48,6 +48,7 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
       kill: (pid) => void signalProcess(pid, "SIGKILL"),
       state: () => ({
         keys: threads.keys,
+        revoked: threads.revoked,
         sources: control()?.applier.sources,
         accessLog: threads.accessLog ?? options.accessLog,
       }),
@@ -67,6 +68,7 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
         const applied = await control()?.applier.applyFromSuccessor(sources);
         return applied?.ok === false ? err(reasonsOf(applied.error).join("; ")) : ok(undefined);
       },
+      useRevoked: (ids) => void threads.setRevoked(ids),
       useAccessLog: (mode) => threads.setAccessLog(mode),
       cut: () => threads.cut(),
       redirectedCalls: () => threads.redirectedCalls(),

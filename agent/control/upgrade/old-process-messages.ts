@@ -30,6 +30,7 @@ export type ToOldProcess =
       readonly manifest: SignedManifest;
       readonly units: readonly (ConfigUnit | string)[];
     }
+  | { readonly type: "revoked"; readonly ids: readonly string[] }
   | { readonly type: "access_log"; readonly mode: AccessLogMode }
   /** Conntrack entries are missing. The reply is `redirected_calls`. */
   | { readonly type: "list_redirected" }

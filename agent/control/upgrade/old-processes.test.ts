@@ -71,6 +71,7 @@ class World {
           this.#accept = accept;
           return { close() {} };
         },
+        useRevoked: () => undefined,
         useKeys: ({ trustBundle }) => void this.events.push(`keys ${trustBundle}`),
         useVersion: async ({ units }) => {
           if (this.compiler === "hangs") await new Promise(() => {});

@@ -23,6 +23,7 @@ import {
 /** A field is sent again when its object identity changes. Undefined means not loaded yet. */
 export interface SharedState {
   readonly keys: ThreadKeys | undefined;
+  readonly revoked?: readonly string[] | undefined;
   readonly sources: Sources | undefined;
   readonly accessLog: AccessLogMode;
 }
@@ -128,12 +129,13 @@ export class OldProcesses {
    */
   publish(): void {
     if (this.#all.size === 0) return;
-    const { keys, sources, accessLog } = this.#deps.state();
+    const { keys, revoked, sources, accessLog } = this.#deps.state();
     for (const old of this.#all) {
       const { channel, sent } = old;
+      if (revoked && revoked !== sent.revoked) channel.send({ type: "revoked", ids: revoked });
       if (keys !== undefined && keys !== sent.keys) channel.send({ type: "keys", keys });
       if (accessLog !== sent.accessLog) channel.send({ type: "access_log", mode: accessLog });
-      old.sent = { ...sent, keys, accessLog };
+      old.sent = { ...sent, keys, revoked, accessLog };
       if (sources === undefined || sources === sent.sources || old.behindPolls !== undefined)
         continue;
       const known = new Set(sent.sources?.units.map(({ hash }) => hash));

@@ -29,6 +29,7 @@ export interface ReplacedProcessDeps {
     close(): void;
   };
   useKeys(keys: ThreadKeys): void;
+  useRevoked(ids: readonly string[]): void;
   /** Compiles and serves a version. The error is the compiler's reason. */
   useVersion(sources: Sources): Promise<Result<unknown, string>>;
   useAccessLog(mode: AccessLogMode): void;
@@ -139,6 +140,7 @@ export class ReplacedProcess {
       onMessage: (message) => {
         isExpected ||= message.type === "stop" || message.type === "replaced";
         if (message.type === "stop") this.#stopped.resolve();
+        if (message.type === "revoked" && isCurrent()) this.#deps.useRevoked(message.ids);
         // Clients wait for this reply, so it does not queue behind a compile.
         if (message.type === "list_redirected")
           void this.#deps

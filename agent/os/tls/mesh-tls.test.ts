@@ -1,5 +1,7 @@
 // Tests mesh mTLS on real sockets: authentication, rejections, session resumption and backpressure.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import tls from "node:tls";
@@ -57,6 +59,7 @@ interface Server {
   /** The host's only workload identity, used for clients without SNI. */
   sole: string | undefined;
   setKeys(keys: MeshKeys): void;
+  setRevoked(ids: readonly string[]): void;
   stop(): void;
 }
 
@@ -89,6 +92,7 @@ function serve(onStream: (stream: Stream) => void = echo): Server {
     resumed: 0,
     sole: undefined,
     setKeys: (keys) => void mesh.setKeys(keys),
+    setRevoked: (ids) => mesh.setRevoked(ids),
     stop: () => listener.stop(true),
   };
   const listener = mesh.listen(
@@ -370,6 +374,21 @@ describe("a second connection to the same target", () => {
     expect(text).toBe("hello");
     expect(stream.mesh).toEqual({ identity: B, serverName: NAME, alpn: MESH_ALPN_STREAMS });
     expect([callers(server), server.resumed]).toEqual([[A, A], 1]);
+    server.stop();
+  });
+
+  test("is rejected by either end after a revocation, although its session is cached", async () => {
+    const idOf = ({ certificates: [leaf = ""] }: TestLeaf): string =>
+      new X509Certificate(leaf).serialNumber.toLowerCase().slice(0, 20);
+    const [server, mesh] = [serve(), client(a)];
+    for (const _ of [1, 2]) await dialBy(mesh, server.port, { as: A });
+    server.setRevoked([idOf(a)]);
+    const { text } = await dialBy(mesh, server.port, { as: A });
+    expect([text, server.refused, server.resumed]).toEqual(["", ["revoked"], 1]);
+    server.setRevoked([]);
+    mesh.setRevoked([idOf(b)]);
+    const { reason } = await dialBy(mesh, server.port, { as: A });
+    expect(reason).toEqual({ is: "connect_failed", code: "revoked" });
     server.stop();
   });
 

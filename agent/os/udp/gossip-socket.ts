@@ -12,7 +12,7 @@ import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
 export interface GossipSocketEvents {
   onDatagram(bytes: Uint8Array): void;
   /** Returns the response, or undefined to send none. */
-  onRequest(bytes: Uint8Array): Uint8Array | undefined;
+  onRequest(bytes: Uint8Array): Uint8Array | undefined | Promise<Uint8Array | undefined>;
 }
 
 export interface GossipSocketConfig {
@@ -176,17 +176,18 @@ export class GossipSocket {
       clearTimeout(timer);
       this.#others.delete(caller, socket);
     });
-    onFrame(socket, this.#config.streamBytesMax, (payload) => {
+    const respond = async (payload: Uint8Array | undefined): Promise<void> => {
       const kib = 1 + Math.floor((payload?.length ?? 0) / 1_024);
       const isAllowed = payload !== undefined && this.#requestLimiter.take(caller, kib) === 0;
-      const response = isAllowed ? this.#events.onRequest(payload) : undefined;
+      const response = isAllowed ? await this.#events.onRequest(payload) : undefined;
       if (response === undefined) {
         socket.destroy();
         return;
       }
       this.#requestLimiter.charge(caller, Math.floor(response.length / 1_024));
       socket.end(framed(response));
-    });
+    };
+    onFrame(socket, this.#config.streamBytesMax, (payload) => void respond(payload));
   }
 }
 

@@ -237,6 +237,13 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
+    "revoked",
+    {
+      reason: "the client's certificate is revoked",
+      hint: "`meshctl ca revocations` shows why; if the host is trusted, join it or grant the account again",
+    },
+  ],
+  [
     "expired",
     {
       reason: "the client's certificate has expired, or is not valid yet",

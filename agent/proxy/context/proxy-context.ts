@@ -13,6 +13,7 @@ import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import type { Inbound } from "./arrival.ts";
 import type { ContainerCallers } from "./container-callers.ts";
 import type { FilterChain, OutboundRequest } from "./http-filter.ts";
+import type { LocalCallers } from "./local-callers.ts";
 import type { ClientView, ClusterCache, MeshView } from "./mesh-view.ts";
 
 /** Details of a rejected connection. Unknown fields are omitted. */
@@ -28,6 +29,7 @@ export type RefusalReason =
   | "connection_limit"
   | "not_declared"
   | "no_service"
+  | "revoked"
   | "authority_invalid"
   | "identity_mismatch"
   | "plaintext_to_strict"
@@ -83,6 +85,7 @@ export interface ProxyContext {
   /** The current request head, as policies see it. */
   readonly headView: HeadView;
   readonly containers: ContainerCallers;
+  readonly localCallers: LocalCallers;
   readonly policyLog: PolicyLog;
   readonly directConnections: Counter;
   /** The current view. Undefined until the first snapshot. */

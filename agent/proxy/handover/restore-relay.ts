@@ -116,7 +116,7 @@ function restoreBy(
   if (facts.is === "tunnel") return restoreTunnel(proxy, facts, restored);
   if (facts.is === "inbound") {
     const inbound = restoreInbound(view, facts);
-    if (inbound === undefined) return "denied";
+    if (inbound === undefined || !proxy.localCallers.admit(down, facts.arrival)) return "denied";
     return restoreInboundTcp(proxy, inbound, facts, callerOf(facts.arrival, down), restored);
   }
   const { gateway } = facts;
@@ -156,7 +156,7 @@ function restoreTunnel(
     const listener = view && restoreGatewayListener(view, gateway);
     return admits(listener && inboundOf(listener), clientAt(gateway, down));
   };
-  if (!isAllowed()) return "denied";
+  if (!isAllowed() || !proxy.localCallers.admit(down, inbound?.arrival)) return "denied";
   const hooks = { ended() {}, reauthorize: isAllowed, facts: () => facts };
   new Relay(down, proxy.context, hooks).restore(restored);
   return undefined;

@@ -178,6 +178,15 @@ export class UdpPlane {
     }
     const { identity } = view.client(workload);
     const known = this.#plaintextFlows.get(datagram.flowKey);
+    if (this.#proxy.localCallers.isRevoked(identity)) {
+      known?.end();
+      this.#refuse("denied", {
+        identity,
+        destination: datagram.to,
+        address: datagram.from.address,
+      });
+      return;
+    }
     if (known !== undefined && known.caller.identity !== identity) known.end();
     const flow =
       this.#plaintextFlows.get(datagram.flowKey) ?? this.#newPlaintextFlow(datagram, identity);

@@ -8,6 +8,7 @@ import type { InstalledIntermediate, Programs } from "../../options/programs.ts"
 import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
 import { clean } from "../../output/output.ts";
 import { SERVER_CONFIG } from "../../service/unit-files.ts";
+import { addRevoke } from "./ca-revoke.ts";
 import { defineRotate } from "./ca-rotate.ts";
 
 export const addCa: AddCommand = (program, cli) => {
@@ -15,10 +16,10 @@ export const addCa: AddCommand = (program, cli) => {
     .command("ca")
     .summary("manage the certificate authority of a config server")
     .description(
-      "Changes the certificate authority (CA) in a config server's state directory. Run `rotate` on one config server and the other commands on each, as root or as the server's user. A running server uses the change within 5 seconds.",
+      "Changes the certificate authority (CA) in a config server's state directory. Run `rotate` on one config server and the other commands on each, as root or as the server's user. A running server uses the change within 5 seconds. `revoke` and `revocations` use your login instead, on any machine.",
     );
   examples(ca, "meshctl ca import ./cacerts", "meshctl ca move-root-key /mnt/usb/root-key.pem");
-  for (const add of [addImport, addCsr, addMoveRootKey, addRenew]) add(ca, cli);
+  for (const add of [addImport, addCsr, addMoveRootKey, addRenew, addRevoke]) add(ca, cli);
   defineRotate(withServerOptions(ca.command("rotate"), "advertise"), cli, (own) =>
     optionsOf(own, cli.programs),
   );

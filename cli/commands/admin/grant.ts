@@ -11,13 +11,14 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { reportConfirmations } from "../../client/confirmations.ts";
 import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { parseAccount } from "./token-create.ts";
 
 type GrantOptions = OutputOptions & ServerOptions;
 
-const VERBS: Readonly<Record<GrantRequest["change"], string>> = {
+const VERBS: Readonly<Record<"add" | "remove" | "set", string>> = {
   add: "grant service accounts to a host",
   remove: "revoke service accounts from a host",
   set: "replace the service accounts of a host",
@@ -28,7 +29,7 @@ export const addGrant: AddCommand = (program, cli) => {
     .command("grant")
     .summary("manage the service accounts that hosts may use")
     .description(
-      "A host receives certificates only for the service accounts that it is granted. A change needs no new join. Revoking an account removes its endpoints on that host immediately, and its certificates expire within 24 hours.",
+      "A host receives certificates only for the service accounts that it is granted. A change needs no new join. Revoking an account ends its endpoints, certificates and connections on that host immediately.",
     );
   const list = grant
     .command("list")
@@ -78,9 +79,12 @@ async function changeGrant(
   options: GrantOptions,
 ): Promise<void> {
   if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
-  const response = await clientOf(cli, options).changeGrant(host, request);
+  const client = clientOf(cli, options);
+  const response = await client.changeGrant(host, request);
   const { serviceAccounts, isChanged } = response;
-  await print(cli.terminal, options.output, response, () => ({
+  const mayRevoke = isChanged && request.change !== "add";
+  const hosts = mayRevoke ? await reportConfirmations(client, cli.terminal) : {};
+  await print(cli.terminal, options.output, { ...response, ...hosts }, () => ({
     columns: [],
     rows: [],
     empty: `${host} ${isChanged ? "may now hold" : "already held"} ${serviceAccounts.join(", ") || "no service account"}`,

@@ -13,6 +13,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { reportConfirmations } from "../../client/confirmations.ts";
 import { adminOf } from "../../client/local-agent.ts";
 import { examples } from "../../help/help.ts";
 import { clean, print, shortDuration, type Table } from "../../output/output.ts";
@@ -85,7 +86,7 @@ const addRemove: AddCommand = (host, cli) => {
     .command("remove")
     .summary("remove an unreachable or compromised host from the mesh")
     .description(
-      "Ends the host's session, removes its endpoints and frees its name. The host receives no more certificates or configuration, but its agent keeps running. Other hosts accept its certificates until they expire, within 24 hours. On a host that you can reach, run `meshctl leave` instead.",
+      "Ends the host's session, removes its endpoints and frees its name. Its certificates are revoked, and other hosts reset their connections with it. Its agent keeps running. On a host that you can reach, run `meshctl leave` instead.",
     )
     .argument("<host>", "name of the host")
     .action((name: string, options: Options) => removeHost(cli, name, options));
@@ -148,10 +149,16 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
     );
 }
 
-async function removeHost(cli: CommandContext, host: string, options: Options): Promise<void> {
+export async function removeHost(
+  cli: CommandContext,
+  host: string,
+  options: Options,
+): Promise<void> {
   if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
-  const { epoch, version, validGroupToken } = await clientOf(cli, options).removeHost(host);
-  await print(cli.terminal, options.output, { host, epoch, version }, () => ({
+  const client = clientOf(cli, options);
+  const { epoch, version, validGroupToken } = await client.removeHost(host);
+  const hosts = await reportConfirmations(client, cli.terminal);
+  await print(cli.terminal, options.output, { host, epoch, version, ...hosts }, () => ({
     columns: [],
     rows: [],
     empty: `removed ${host} from the mesh in version ${epoch}.${version}`,

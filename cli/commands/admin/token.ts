@@ -11,6 +11,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { reportConfirmations } from "../../client/confirmations.ts";
 import { examples } from "../../help/help.ts";
 import { clean, print, shortDuration } from "../../output/output.ts";
 import { removalText } from "../host-settings.ts";
@@ -94,6 +95,7 @@ async function revokeToken(cli: CommandContext, id: string, options: RevokeOptio
   const { terminal } = cli;
   terminal.out("the join token has ended: no host can join by it");
   for (const host of removed) terminal.out(`removed ${clean(host)}`);
+  if (removed.length > 0) await reportConfirmations(client, terminal);
   if (remaining.length > 0)
     terminal.err(
       `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl token revoke ${id} --remove-hosts`,

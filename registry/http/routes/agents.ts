@@ -28,6 +28,7 @@ import { err, ok, type Result } from "../../../agent/base/result.ts";
 import type { CertificateLog } from "../../audit/certificate-log.ts";
 import { caWarningsOf } from "../../ca/ca-expiry.ts";
 import type { Issued, IssueRefusal, Issuer } from "../../ca/issuer.ts";
+import { membershipIdOf } from "../../ca/membership-serial.ts";
 import { hashOfSecret } from "../../ca/secrets.ts";
 import { setOtherAddresses, setReadyWorkloads } from "../../changes/host-changes.ts";
 import type { Mesh, Refusal } from "../../changes/mesh.ts";
@@ -35,7 +36,8 @@ import type { JoinBatches } from "../../controllers/join-batches.ts";
 import type { Candidate } from "../../push/clone-detector.ts";
 import type { Hub } from "../../push/hub.ts";
 import type { MeshSessions } from "../../push/mesh-sessions.ts";
-import { type HostRecord, memberSince, type Store } from "../../store/store.ts";
+import { REVOCATIONS_MAX } from "../../push/revocation/revocation-feeds.ts";
+import type { HostRecord, Store } from "../../store/store.ts";
 import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "../check-join.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";
 import { type Returning, type ReturningLimits, returningHost } from "../expired-renewal.ts";
@@ -239,6 +241,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     atMs: clock.wallMs(),
     observedAddress: remoteAddress,
     requestSha256: hashOfSecret(csr),
+    returnGraceMs: deps.returnGraceMs,
   };
   // Check the token first: signing costs a thousand times more than a lookup, and this route is
   // unauthenticated.
@@ -260,23 +263,21 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
         hint: `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl host remove ${host}\``,
       },
     );
+  if (group !== undefined && hub.revocations.list.ids.size >= REVOCATIONS_MAX)
+    return tooSoon(c, 60_000, "the revocation list is full, because too many hosts have left");
   const groupWaitMs =
     group === undefined ? 0 : deps.limits.groupJoin(group.tokenId, token.group?.hostsMax);
   if (groupWaitMs > 0) return tooSoon(c, groupWaitMs, "too many hosts joined with this token");
   // Sign before redeeming the token, so that a bad CSR does not consume it.
-  const memberSinceMs = memberSince(use.atMs);
-  const issued = await issuer.issue(csr, {
-    name: host,
-    serviceAccounts: [],
-    memberSinceMs,
-    group,
-  });
+  const issued = await issuer.issue(csr, { ...good.value.host, serviceAccounts: [] });
   if (!issued.ok) return refuse(c, 403, issued.error, CSR_REFUSALS[issued.error], RETRY_JOIN);
   const joined = await deps.joins.add(
     { ...use, joinKey: joinKeyOf(issued.value) },
     token.createdBy,
   ); // authoritative: others may have used the token meanwhile
   if (!joined.ok) return refuseJoin(c, joined.error, host);
+  if (membershipIdOf(joined.value) !== membershipIdOf(good.value.host))
+    return tooSoon(c, 1, `${host} joined or left meanwhile`); // the repeated request gets the right serial
   if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a retried join
   hub.noteIssued(host, issued.value.notAfterMs);
   hub.cloneDetector.forget(host); // a machine that was a clone of this host now owns the name

@@ -7,7 +7,7 @@ import type {
   GrantsResponse,
 } from "../../../agent/api/operator/operator-api.ts";
 import { problemsOfAccounts } from "../../ca/join-tokens.ts";
-import { setServiceAccounts } from "../../changes/host-changes.ts";
+import { reissueCertificates, setServiceAccounts } from "../../changes/host-changes.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import type { Store } from "../../store/store.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
@@ -19,7 +19,7 @@ export interface GrantRoutesDeps {
 }
 
 const grantBody: z.ZodType<GrantRequest> = z.strictObject({
-  change: z.enum(["add", "remove", "set"]),
+  change: z.enum(["add", "remove", "set", "reissue"]),
   serviceAccounts: z.array(z.string()),
 });
 
@@ -40,16 +40,21 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
       const { change, serviceAccounts: requested } = body.value;
       const host = c.req.param("name");
       const before = (await store.host(host))?.serviceAccounts ?? [];
-      const problems =
-        change === "remove" ? [] : problemsOfAccounts(requested, change === "add" ? before : []);
+      const problems = problemsOf(body.value, before);
       if (problems.length > 0)
         return refuse(c, 400, "invalid_grant", "this grant is invalid", { problems });
-      let accounts: readonly string[] = [];
-      const compute: Compute = (now) => {
-        accounts = CHANGES[change](requested)(now);
-        return accounts;
-      };
-      const changed = await mesh.changeHosts(c.get("operator"), setServiceAccounts(host, compute));
+      let accounts = before;
+      const compute =
+        change === "reissue"
+          ? reissueCertificates(
+              host,
+              requested.filter((one) => before.includes(one)),
+            )
+          : setServiceAccounts(host, (now) => {
+              accounts = CHANGES[change](requested)(now);
+              return accounts;
+            });
+      const changed = await mesh.changeHosts(c.get("operator"), compute);
       if (changed.ok) {
         const isChanged = accounts.join() !== before.join();
         const serviceAccounts = [...accounts].sort();
@@ -66,14 +71,17 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
     });
 }
 
+const problemsOf = ({ change, serviceAccounts }: GrantRequest, before: readonly string[]) =>
+  change === "remove" ? [] : problemsOfAccounts(serviceAccounts, change === "add" ? before : []);
+
 type Compute = (accounts: readonly string[]) => readonly string[];
-const CHANGES: Readonly<Record<GrantRequest["change"], (requested: readonly string[]) => Compute>> =
-  {
-    add: (requested) => (accounts) => [...new Set([...accounts, ...requested])],
-    remove: (requested) => (accounts) => accounts.filter((one) => !requested.includes(one)),
-    set: (requested) => (accounts) =>
-      accounts.length === new Set(requested).size &&
-      requested.every((one) => accounts.includes(one))
-        ? accounts
-        : [...new Set(requested)],
-  };
+const CHANGES: Readonly<
+  Record<"add" | "remove" | "set", (requested: readonly string[]) => Compute>
+> = {
+  add: (requested) => (accounts) => [...new Set([...accounts, ...requested])],
+  remove: (requested) => (accounts) => accounts.filter((one) => !requested.includes(one)),
+  set: (requested) => (accounts) =>
+    accounts.length === new Set(requested).size && requested.every((one) => accounts.includes(one))
+      ? accounts
+      : [...new Set(requested)],
+};

@@ -7,6 +7,7 @@ import { SILENT_LOG } from "../../../agent/base/log.ts";
 import { ok } from "../../../agent/base/result.ts";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { verified } from "../../../test/support/server/linked-servers.ts";
+import { serialFor } from "../../ca/membership-serial.ts";
 import { CloneDetector, type Holder } from "../../push/clone-detector.ts";
 import type { HostRecord } from "../../store/store.ts";
 import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
@@ -77,7 +78,7 @@ async function leave(server: Server, remoteAddress: string | undefined): Promise
       return listed.has(server === "a" ? "b" : "a");
     },
   } as unknown as AgentRoutesDeps;
-  const peer = verified(hostIdentity("mesh.test", "vm1"));
+  const peer = { ...verified(hostIdentity("mesh.test", "vm1")), serial: serialFor(HOST, "") };
   const request = new Request("https://server/v1/self", { method: "DELETE" });
   const response = await agentRoutes(deps).fetch(request, { peer, remoteAddress });
   expect(record === undefined).toBe(response.ok);

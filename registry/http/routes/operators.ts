@@ -40,6 +40,7 @@ import {
   onlyOperators,
   readOperatorsBody,
 } from "../require-operator.ts";
+import { type RevocationRoutesDeps, revocationRoutes } from "../revocation/routes.ts";
 import { type RotationRoutesDeps, rotationRoutes } from "../rotation/routes.ts";
 import { type SpiffeRoutesDeps, spiffeOperatorRoutes } from "../spiffe/routes.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access.ts";
@@ -64,6 +65,7 @@ export interface OperatorRoutesDeps
     AuditRoutesDeps,
     OperatorAuthDeps,
     HostRoutesDeps,
+    RevocationRoutesDeps,
     OidcRoutesDeps,
     CredentialRoutesDeps,
     SpiffeRoutesDeps,
@@ -96,6 +98,7 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", auditRoutes(deps))
     .route("/", tokenRoutes(deps))
     .route("/", grantRoutes(deps))
+    .route("/", revocationRoutes(deps))
     .route("/", hostRoutes(deps))
     .route("/", adoptionRoutes(deps))
     .route("/", credentialRoutes(deps))

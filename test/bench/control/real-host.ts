@@ -30,6 +30,8 @@ const withNice = (change: number) => ["nice", "-n", `${USUAL_NICE + change - get
 export class RealHost {
   readonly name: string;
   failedJoins = 0;
+  /** Of the first agent process. */
+  pid = 0;
   readonly #stateDir: string;
   readonly machine = addMachine();
   readonly #namespace = this.machine.namespace;
@@ -72,6 +74,7 @@ export class RealHost {
       cwd: "/",
       stdio: ["ignore", log, log],
     });
+    this.pid = pid ?? 0;
     const isReady = async () => (await this.#ask(ADMIN_PATHS.ready))?.ok || setTimeout(200, false);
     await eventually(`${this.name} is ready`, isReady, READY_MAX_MS);
     await run(["renice", `${USUAL_NICE}`, "-p", ...readdirSync(`/proc/${pid}/task`)]);
@@ -109,7 +112,7 @@ export class RealHost {
     this.#app.stdin.write("\n");
   }
 
-  async endCalls(): Promise<Calls> {
+  async endCalls<T = Calls>(): Promise<T> {
     this.#app.stdin.end();
     let text = "";
     while (!text.endsWith("\n")) text += (await once(this.#app.stdout, "data"))[0];

@@ -1,0 +1,143 @@
+// Tests a host's revocation list on a real disk, and its transfer between hosts.
+import { afterAll, expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { CaFiles } from "../../../registry/ca/ca-files.ts";
+import { Issuer } from "../../../registry/ca/issuer.ts";
+import { membershipIdOf } from "../../../registry/ca/membership-serial.ts";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { hostIdentity } from "../../api/schema/spiffe.ts";
+import { keysStatement } from "../../api/session/gossip.ts";
+import { HOUR_MS, LINES_PER_MESSAGE_MAX, statementOf } from "../../api/session/revocations.ts";
+import { SILENT_LOG } from "../../base/log.ts";
+import { StateFiles } from "../../io/state-files.ts";
+import { createStatementKey, openStatementKey } from "../../pki/signed-statement.ts";
+import { createCsr } from "../../pki/x509.ts";
+import { PoolList } from "../gossip/member-list.ts";
+import { pullFrom, respondTo } from "../gossip/revocation-transfer.ts";
+import { HostRevocations } from "../state/host-revocations.ts";
+
+const root = mkdtempSync(join(tmpdir(), "ironmesh-revocations-"));
+const allFiles: StateFiles[] = [];
+afterAll(async () => {
+  for (const files of allFiles) await files.pause();
+  rmSync(root, { recursive: true });
+});
+const NOW_HOUR = Math.floor(Date.now() / HOUR_MS);
+const [server, forger] = [
+  openStatementKey(createStatementKey()),
+  openStatementKey(createStatementKey()),
+];
+const issuer = await Issuer.open("mesh.test", { files: new CaFiles(root), nowMs: Date.now });
+
+function lineFor(host: string, by = server): string {
+  const id = membershipIdOf({ name: host });
+  const text = statementOf({
+    id,
+    host,
+    reason: "removed",
+    generation: 0,
+    atMs: 1,
+    expiresHour: NOW_HOUR + 5,
+  });
+  return `${by.sign(text)} ${text}`;
+}
+
+async function newHost(name: string) {
+  const common = {
+    clock: { nowMs: Date.now, wallMs: Date.now },
+    timers: new VirtualClock(),
+    log: SILENT_LOG,
+  };
+  const files = new StateFiles(mkdtempSync(join(root, "host-")), common);
+  allFiles.push(files);
+  const revocations = new HostRevocations({ ...common, files, enforce: async () => undefined });
+  const list = new PoolList({ ...common, onChange() {} });
+  const { csrPem, keyPem } = await createCsr(hostIdentity("mesh.test", name));
+  const issued = await issuer.issue(csrPem, { name, serviceAccounts: [] });
+  const own = { keyPem, certificates: issued.ok ? issued.value.certificates : [] };
+  const trust = { trustDomain: "mesh.test", roots: issuer.trustBundle };
+  const control = () => ({ trust, identities: { own }, session: { status: { state: "waiting" } } });
+  const receive = (lines: string[], hour = NOW_HOUR, signer = server.publicKey): void =>
+    revocations.receive({ type: "revocations", signer, hour, lines, sequence: 1 }, () => undefined);
+  const setKeys = (generation: number, by = server): void => {
+    const [keys, version] = [
+      [Buffer.alloc(32, generation).toString("base64")],
+      { epoch: 1, generation },
+    ];
+    const proof = {
+      ...version,
+      signer: by.publicKey,
+      signature: by.sign(keysStatement(keys, version)),
+    };
+    list.apply({ to: "a", put: [], remove: [], access: { tag: "a", keys, proof } });
+  };
+  /** The ids that a restarted agent enforces. */
+  const afterRestart = async (): Promise<string[]> => {
+    await files.flush();
+    const enforced: string[] = [];
+    const enforce = async (ids: readonly string[]) => void enforced.push(...ids);
+    await new HostRevocations({
+      ...common,
+      files: new StateFiles(files.directory, common),
+      enforce,
+    }).load();
+    return enforced;
+  };
+  receive([]);
+  setKeys(1);
+  return { ...common, name, own, revocations, list, control, receive, setKeys, afterRestart };
+}
+type Host = Awaited<ReturnType<typeof newHost>>;
+
+const pull = (client: Host, peer: Host, as = client.name) =>
+  pullFrom((bytes) => respondTo(as, bytes, peer), client);
+const generationAt = ({ list }: Host) => list.pool?.proof?.generation;
+
+test("an entry survives a restart and one wrong clock, and leaves when both clocks pass its expiry", async () => {
+  const host = await newHost("a");
+  host.receive([lineFor("x")]);
+  host.receive([], NOW_HOUR + 9);
+  host.clock.wallMs = () => Date.now() + 9 * HOUR_MS;
+  host.receive([]);
+  expect(await host.afterRestart()).toEqual([membershipIdOf({ name: "x" })]);
+  host.receive([], NOW_HOUR + 9);
+  expect(await host.afterRestart()).toEqual([]);
+});
+
+test("a new signing key drops the entries of the stolen one", async () => {
+  const host = await newHost("a");
+  host.receive([lineFor("honest", forger)], NOW_HOUR, forger.publicKey);
+  host.receive([lineFor("x")]);
+  expect(host.revocations.merge([lineFor("honest", forger)])).toBe(false);
+  expect(await host.afterRestart()).toEqual([membershipIdOf({ name: "x" })]);
+});
+
+test("a host pulls several pages and newer keys, and never returns to older keys", async () => {
+  const [a, b, behind] = [await newHost("a"), await newHost("b"), await newHost("c")];
+  b.receive(Array.from({ length: LINES_PER_MESSAGE_MAX + 1 }, (_, i) => lineFor(`x${i}`)));
+  b.setKeys(7);
+  await pull(a, b);
+  await pull(a, behind);
+  a.setKeys(6);
+  expect([a.revocations.list.lines, generationAt(a)]).toEqual([b.revocations.list.lines, 7]);
+});
+
+test("a revoked host gets no keys under its own name, another name, or another host's certificate", async () => {
+  const [stolen, peer, other] = [await newHost("stolen"), await newHost("b"), await newHost("c")];
+  await expect(pull(stolen, peer, "c")).rejects.toThrow("rejected");
+  peer.receive([lineFor("stolen")]);
+  await expect(pull(stolen, peer)).rejects.toThrow("rejected");
+  stolen.own.certificates = other.own.certificates;
+  await expect(pull(stolen, peer, "c")).rejects.toThrow("rejected");
+});
+
+test("a hostile peer can plant neither keys nor revocations", async () => {
+  const [host, hostile] = [await newHost("a"), await newHost("b")];
+  hostile.setKeys(9, forger);
+  await pull(host, hostile);
+  hostile.receive([lineFor("honest", forger)]);
+  await expect(pull(host, hostile)).rejects.toThrow("forged");
+  expect([host.revocations.list.lines, generationAt(host)]).toEqual([[], 1]);
+});

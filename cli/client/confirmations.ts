@@ -1,0 +1,45 @@
+// Waits for the connected hosts to confirm a revocation, and reports the result.
+import type { Confirmations } from "../../agent/api/session/revocations.ts";
+import type { Terminal } from "../base/terminal.ts";
+import { clean } from "../output/output.ts";
+import type { ServerClient } from "./server-client.ts";
+
+const POLL_MS = 100;
+const POLLS_MAX = 50;
+const NAMES_MAX = 40;
+
+/** Waits for about 5 s at most. The report goes to stderr, so that stdout keeps its format. */
+export async function reportConfirmations(
+  client: Pick<ServerClient, "confirmations">,
+  terminal: Terminal,
+): Promise<Confirmations> {
+  // A host stays confirmed, even if a later revocation is still on its way to it.
+  const confirmed = new Set<string>();
+  const isOpen = (host: string): boolean => !confirmed.has(host);
+  for (let polls = 0; ; polls++) {
+    const now = await client.confirmations();
+    for (const host of now.confirmed) confirmed.add(host);
+    const [lagging, disconnected] = [now.lagging.filter(isOpen), now.disconnected.filter(isOpen)];
+    if (lagging.length === 0 || polls >= POLLS_MAX) {
+      const result = { ...now, confirmed: [...confirmed].sort(), lagging, disconnected };
+      for (const line of linesOf(result)) terminal.err(clean(line));
+      return result;
+    }
+    await terminal.sleep(POLL_MS);
+  }
+}
+
+function linesOf({ confirmed, lagging, disconnected, missing }: Confirmations): string[] {
+  const total = confirmed.length + lagging.length + disconnected.length;
+  const line = (text: string, hosts: readonly string[]): string[] => {
+    const more = hosts.length > NAMES_MAX ? ` and ${hosts.length - NAMES_MAX} more` : "";
+    return hosts.length === 0 ? [] : [`${text}: ${hosts.slice(0, NAMES_MAX).join(", ")}${more}`];
+  };
+  return [
+    ...line(`confirmed by ${confirmed.length} of ${total} hosts`, confirmed),
+    ...line("warning: not confirmed yet", lagging),
+    ...line("warning: not confirmed, because only gossip can reach these hosts", disconnected),
+    ...missing.map((sentence) => `warning: ${sentence}`),
+    ...(confirmed.length < total ? ["next: check again with `meshctl ca revocations`"] : []),
+  ];
+}

@@ -1,0 +1,99 @@
+// Implements `meshctl ca revoke` and `meshctl ca revocations`.
+import { HOUR_MS } from "../../../agent/api/session/revocations.ts";
+import { CommandFailure, usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  type CommandContext,
+  clientOf,
+  type OutputOptions,
+  type ServerOptions,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { reportConfirmations } from "../../client/confirmations.ts";
+import { examples } from "../../help/help.ts";
+import { print } from "../../output/output.ts";
+import { removeHost } from "./host.ts";
+import { parseAccount } from "./token-create.ts";
+
+type Options = OutputOptions & ServerOptions & { readonly reissue?: true };
+
+export const addRevoke: AddCommand = (ca, cli) => {
+  const command = ca
+    .command("revoke")
+    .summary("revoke a host's certificates, and reset their connections")
+    .description(
+      "Revokes the named service accounts on one host, and withdraws their grants. Without accounts, it revokes all certificates and removes the host. It needs an admin's login, and reports which hosts have confirmed.",
+    )
+    .argument("<host>", "name of the host")
+    .argument("[accounts...]", "service accounts, as NAMESPACE/ACCOUNT")
+    .option(
+      "--reissue",
+      "keep the grants, so that the host gets new certificates; for a leaked key",
+    )
+    .action((host: string, accounts: readonly string[], options: Options) =>
+      revoke(cli, host, accounts.map(parseAccount), options),
+    );
+  examples(
+    withServer(withOutput(command)),
+    "meshctl ca revoke vm1",
+    "meshctl ca revoke vm1 default/ratings --reissue",
+  );
+  const list = ca
+    .command("revocations")
+    .summary("list the revocations, and the hosts that enforce them")
+    .action((options: Options) => listRevocations(cli, options));
+  examples(withServer(withOutput(list)), "meshctl ca revocations");
+};
+
+async function revoke(
+  cli: CommandContext,
+  host: string,
+  serviceAccounts: readonly string[],
+  options: Options,
+): Promise<void> {
+  if (serviceAccounts.length === 0 && options.reissue)
+    throw usage(
+      "--reissue needs service accounts",
+      "if the host's own key has leaked, revoke the host and join it again",
+    );
+  if (serviceAccounts.length === 0) return removeHost(cli, host, options);
+  const client = clientOf(cli, options);
+  const granted = (await client.grants()).hosts.find((one) => one.host === host)?.serviceAccounts;
+  const unknown = serviceAccounts.filter((one) => !granted?.includes(one));
+  if (unknown.length > 0)
+    throw new CommandFailure(
+      `nothing was revoked, because ${host} is not granted ${unknown.join(", ")}`,
+      "`meshctl grant list` shows the grants",
+    );
+  await client.changeGrant(host, {
+    change: options.reissue ? "reissue" : "remove",
+    serviceAccounts,
+  });
+  const hosts = await reportConfirmations(client, cli.terminal);
+  await print(cli.terminal, options.output, { host, revoked: serviceAccounts, ...hosts }, () => ({
+    columns: [],
+    rows: [],
+    empty: `revoked ${serviceAccounts.join(", ")} on ${host}`,
+  }));
+}
+
+async function listRevocations(cli: CommandContext, options: Options): Promise<void> {
+  const client = clientOf(cli, options);
+  const { revocations } = await client.revocations();
+  const hosts = await reportConfirmations(client, cli.terminal);
+  await print(cli.terminal, options.output, { revocations, ...hosts }, () => ({
+    columns: ["host", "service account", "reason", "revoked", "listed until", "returned by"],
+    rows: revocations.map(
+      ({ host, account = "all", reason, atMs, expiresHour, returnedBy = "-" }) => [
+        host,
+        account,
+        reason,
+        new Date(atMs).toISOString(),
+        new Date(expiresHour * HOUR_MS).toISOString(),
+        returnedBy,
+      ],
+    ),
+    empty: "no certificate is revoked",
+  }));
+}

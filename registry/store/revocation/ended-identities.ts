@@ -1,0 +1,57 @@
+// The one place that turns a change of a host's record into revocations. Every commit and every join
+// passes through it, and stores the result in the same transaction. Pure.
+import { HOUR_MS, type Revocation } from "../../../agent/api/session/revocations.ts";
+import { generationOf, grantIdOf, membershipIdOf } from "../../ca/membership-serial.ts";
+import type { HostRecord } from "../store.ts";
+
+/** The longest lifetime of a leaf, whatever the server's option is now, and an hour for clock skew. */
+const LEAF_HOURS_MAX = 25;
+
+export interface RevocationContext {
+  readonly atMs: number;
+  /** An expired host certificate can be renewed for this long, at a restored server too. */
+  readonly returnGraceMs?: number | undefined;
+  /** No operator made the change. */
+  readonly isRoutine?: boolean;
+}
+
+/** The key of a stored row. An id can be revoked twice, before and after a restore. */
+export const revocationKey = ({ id, atMs }: Revocation): string => `${id} ${atMs}`;
+
+/** `after` is undefined for a removed host. */
+export function revocationsOf(
+  before: HostRecord | undefined,
+  after: HostRecord | undefined,
+  { atMs, returnGraceMs = 0, isRoutine }: RevocationContext,
+): readonly Revocation[] {
+  if (before === undefined) return [];
+  const expiresHour = Math.ceil((atMs + returnGraceMs) / HOUR_MS) + LEAF_HOURS_MAX;
+  const common = { host: before.name, atMs: Math.floor(atMs), expiresHour };
+  const id = membershipIdOf(before);
+  if (after === undefined || membershipIdOf(after) !== id)
+    return [{ ...common, id, reason: isRoutine ? "left" : "removed", generation: 0 }];
+  return before.serviceAccounts.flatMap((account) => {
+    const [reason, generation] = [reasonOf(before, after, account), generationOf(before, account)];
+    return reason ? { ...common, id: grantIdOf(before, account), reason, account, generation } : [];
+  });
+}
+
+function reasonOf(
+  before: HostRecord,
+  after: HostRecord,
+  account: string,
+): Revocation["reason"] | undefined {
+  if (after.serviceAccounts.includes(account))
+    return generationOf(after, account) === generationOf(before, account) ? undefined : "reissued";
+  const isUndone = after.step?.phase === "undone" && before.step?.phase !== "undone";
+  return isUndone && after.step?.granted === account ? "undone" : "withdrawn";
+}
+
+/** Returns the record with which later certificates of the account get a new id. */
+export function withNextGeneration(
+  host: HostRecord,
+  { account, generation }: Pick<Revocation, "account" | "generation">,
+): HostRecord {
+  if (account === undefined || generation < generationOf(host, account)) return host;
+  return { ...host, grantGenerations: { ...host.grantGenerations, [account]: generation + 1 } };
+}

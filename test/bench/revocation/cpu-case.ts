@@ -1,0 +1,69 @@
+// Compares the CPU time of two real agents in turns: one with 10,000 revocations, and one with none.
+// The client uses HBONE, so that it can choose when to make a handshake.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { connect as connectHttp2 } from "node:http2";
+import { connect, createSecureContext } from "node:tls";
+import { BACKEND } from "../../e2e/support/ports.ts";
+import type { Programs, RealHost } from "../control/real-host.ts";
+import { cpuMicros } from "../cpu.ts";
+import { startWebMesh } from "./web-mesh.ts";
+
+const [WARM_UP_TURNS, TURNS] = [5, 25];
+const PER_TURN = { handshake: 50, request: 1_000 };
+
+async function startSubject(programs: Programs, entries: number) {
+  const { name, machine, pid } = (await startWebMesh(programs, 1, entries)).hosts[0] as RealHost;
+  const own = JSON.parse(
+    readFileSync(`${programs.directory}/${name}/identities/default@web.json`, "utf8"),
+  );
+  const secureContext = createSecureContext({ key: own.keyPem, cert: own.certificates.join("") });
+  const dial = () =>
+    connect({
+      host: machine.address,
+      port: 15_008,
+      secureContext,
+      ALPNProtocols: ["h2"],
+      rejectUnauthorized: false,
+    });
+  const tunnel = connectHttp2(`https://${machine.address}`, { createConnection: dial }).request(
+    { ":method": "CONNECT", ":authority": `${machine.address}:${BACKEND.http}` },
+    { endStream: false },
+  );
+  const work = {
+    async handshake() {
+      const socket = dial();
+      await once(socket, "data"); // the agent's SETTINGS
+      socket.destroy();
+    },
+    async request() {
+      tunnel.write("GET / HTTP/1.1\r\nhost: web\r\n\r\n");
+      assert.match(String(await once(tunnel, "data")), /^HTTP\/1.1 200/);
+    },
+  };
+  return async (kind: keyof typeof work): Promise<number> => {
+    const before = cpuMicros([pid]);
+    for (let i = 0; i < PER_TURN[kind]; i++) await work[kind]();
+    return (cpuMicros([pid]) - before) / PER_TURN[kind];
+  };
+}
+
+const quantile = (values: readonly number[], part: number): string =>
+  (values.toSorted((a, b) => a - b)[Math.floor(values.length * part)] ?? 0).toFixed(2);
+
+export async function measureCpu(programs: Programs): Promise<void> {
+  const [none, full] = [await startSubject(programs, 0), await startSubject(programs, 10_000)];
+  for (const kind of ["request", "handshake"] as const) {
+    const [bases, ratios]: [number[], number[]] = [[], []];
+    for (let turn = -WARM_UP_TURNS; turn < TURNS; turn++) {
+      const [base, listed] = [await none(kind), await full(kind)];
+      if (turn < 0) continue;
+      bases.push(base);
+      ratios.push(listed / base);
+    }
+    console.log(
+      `CPU for a ${kind}: ${quantile(bases, 0.5)} us without entries, times ${quantile(ratios, 0.5)} with 10,000 (quartiles ${quantile(ratios, 0.25)} and ${quantile(ratios, 0.75)})`,
+    );
+  }
+}

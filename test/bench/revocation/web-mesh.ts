@@ -1,0 +1,86 @@
+// A config server and real agents that all run one STRICT workload under one service account.
+import { mkdtempSync } from "node:fs";
+import { setTimeout } from "node:timers/promises";
+import { HOUR_MS, type Revocation } from "../../../agent/api/session/revocations.ts";
+import { membershipIdOf } from "../../../registry/ca/membership-serial.ts";
+import { SqliteStore } from "../../../registry/store/sqlite.ts";
+import { BACKEND, UID } from "../../e2e/support/ports.ts";
+import { eventually } from "../../support/hosts/hosts.ts";
+import { inLanes } from "../control/prepared-mesh.ts";
+import { type Programs, RealHost } from "../control/real-host.ts";
+import { Server } from "../control/server.ts";
+import { tokenForAll } from "../control/traffic-case.ts";
+
+/** The pause between two requests to one host, and so the resolution of the measured times. */
+export const GAP_MS = 50;
+const metadata = { name: "web" };
+const documents = [
+  {
+    apiVersion: "security.istio.io/v1",
+    kind: "PeerAuthentication",
+    metadata,
+    spec: { mtls: { mode: "STRICT" } },
+  },
+  {
+    apiVersion: "ironmesh.dev/v1",
+    kind: "Workload",
+    metadata,
+    spec: {
+      hostSelector: { matchLabels: { role: "web" } },
+      serviceAccount: "web",
+      process: { uid: UID.backend },
+      services: [{ name: "web", ports: [{ port: BACKEND.http, protocol: "HTTP" }] }],
+    },
+  },
+];
+let started = 0;
+
+export const until = (what: string, isDone: () => Promise<boolean> | boolean) =>
+  eventually(what, async () => (await isDone()) || setTimeout(250, false), 90_000);
+
+/** `entries`: the length of the revocation list at the start. */
+export async function startWebMesh(programs: Programs, agents: number, entries: number) {
+  const stateDir = mkdtempSync(`${programs.directory}/server-`);
+  const server = await new Server([programs.meshctl], stateDir).start();
+  await server.stop("SIGTERM");
+  await storeEntries(stateDir, entries);
+  await server.start();
+  await server.operate("POST", "/v1/apply", { documents });
+  const token = await tokenForAll(server, 1);
+  const hosts: RealHost[] = [];
+  await inLanes(agents, 3, async () => {
+    const host = new RealHost(`web-${started++}`, programs, GAP_MS);
+    hosts.push(host);
+    await host.start(token, ["--access-log", "off"]);
+  });
+  await until("all hosts have the list", async () => {
+    const { confirmed } = await server.operate<{ confirmed: [] }>("GET", "/v1/revocations/hosts");
+    return confirmed.length === agents;
+  });
+  return { server, stateDir, hosts };
+}
+
+async function storeEntries(stateDir: string, length: number): Promise<void> {
+  const [store, atMs] = [
+    new SqliteStore({ path: `${stateDir}/store.sqlite`, epoch: 1 }),
+    Date.now(),
+  ];
+  const putRevocations = Array.from({ length }, (_, i): Revocation => {
+    const [host, expiresHour] = [`gone-${i}`, Math.ceil(atMs / HOUR_MS) + 1 + (i % 192)];
+    return {
+      id: membershipIdOf({ name: host }),
+      host,
+      reason: "left",
+      generation: 0,
+      atMs,
+      expiresHour,
+    };
+  });
+  await store.commit({
+    ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
+    ...{ putDiscovered: [], removeDiscovered: [], user: "bench", actions: [], atMs },
+    expectVersion: (await store.position()).version,
+    putRevocations,
+  });
+  await store.close();
+}

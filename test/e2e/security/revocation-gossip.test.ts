@@ -1,0 +1,20 @@
+// A sample of `npm run bench:revocation`, with four real agents. It asserts counts, never times.
+import { expect } from "bun:test";
+import { run } from "../../../cli/demo/lab/shell.ts";
+import { fullTierTest } from "../../support/base/full-tier.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
+
+const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
+const timeoutMs = 300_000;
+const test = fullTierTest(!isSkipped("revocation by gossip", NEEDS_PRIVILEGES));
+
+test(
+  "a host without a server gets the revocation and the new gossip key, and the stolen host does not",
+  async () => {
+    const args = ["test/bench/revocation/main.ts", "--agents", "4", "--meshctl", EXECUTABLE];
+    const { code, stdout, stderr } = await run([process.execPath, ...args], { timeoutMs });
+    expect(code, stdout + stderr).toBe(0);
+    expect(stdout).toContain("hosts that confirmed: 2 of 3");
+  },
+  timeoutMs,
+);
