@@ -13,12 +13,15 @@ import { hostAddresses } from "../agent/os/host/host-facts.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
+import { VaultClient, VaultRejection } from "./credentials/vault/vault-client.ts";
+import { type VaultOptions, vaultConfigOf } from "./credentials/vault/vault-config.ts";
+import { requestCa, type VaultCaConfig } from "./credentials/vault/vault-pki.ts";
 import { isHost, ServerNames, splitAdvertised } from "./http/server-names.ts";
 import { MESH_SECRET_FILE, openMeshKeys } from "./keys/mesh-secret.ts";
 import { type RegistryConfig, type RegistryDeps, startRegistry } from "./registry.ts";
 import type { MigrationSummary } from "./store/migrate.ts";
 
-export interface ServerOptions {
+export interface ServerOptions extends VaultOptions {
   readonly stateDir: string;
   /** ADDRESS:PORT or [ADDRESS6]:PORT; default every address, port 15010. */
   readonly listen?: string;
@@ -67,7 +70,14 @@ export async function runServer(options: ServerOptions): Promise<number> {
     process.once("SIGINT", () => resolve());
   });
   const config = await loadServerConfig(options);
-  const registry = await startRegistry(config, { clock, timers: systemTimers(), log });
+  const registry = await startRegistry(config, { clock, timers: systemTimers(), log }).catch(
+    (cause: unknown) => {
+      if (!(cause instanceof VaultRejection)) throw cause;
+      process.stderr.write(`error: ${cause.message}, then start the server again\n`);
+    },
+  );
+  // systemd does not restart after code 2. Each restart would sign a CA, or fail another login.
+  if (registry === undefined) return 2;
   const collections = collectOnGrowth(systemTimers());
   const newOperator = `none here; as root: meshctl operator create NAME --state-dir ${options.stateDir}`;
   process.stdout.write(
@@ -124,6 +134,7 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
     ...(options.returnGraceMs === undefined ? {} : { returnGraceMs: options.returnGraceMs }),
     ...(consul === undefined ? {} : { consul }),
     ...(sources === undefined ? {} : { sources: await readSources(sources) }),
+    vault: vaultOf(options, trustDomain),
     gossipPort: SERVER_GOSSIP_PORT,
   };
 }
@@ -181,7 +192,8 @@ function commandDeps(): RegistryDeps {
 }
 
 /** The commands of `meshctl ca`, for the server that runs with these options. */
-export async function openCa({ stateDir, trustDomain, advertise = [] }: ServerOptions) {
+export async function openCa(options: ServerOptions) {
+  const { stateDir, trustDomain, advertise = [] } = options;
   const { CaCommands } = await import("./ca/ca-commands.ts");
   return new CaCommands({
     stateDir: resolve(stateDir),
@@ -190,7 +202,24 @@ export async function openCa({ stateDir, trustDomain, advertise = [] }: ServerOp
     names: new ServerNames(advertise, hostAddresses).certify(),
     advertised: advertise.map((name) => splitAdvertised(name).host),
     nowMs: systemClock().wallMs(),
+    async requestFromVault(meshDomain) {
+      const vault = vaultOf(options, meshDomain);
+      if (vault === undefined)
+        throw new Error(
+          "the server's options have no vault-address: add it, or pass --config FILE",
+        );
+      return new VaultClient(vault).withLogin((request) =>
+        requestCa(request, vault, systemClock()),
+      );
+    },
   });
+}
+
+function vaultOf(options: ServerOptions, trustDomain: string): VaultCaConfig | undefined {
+  const vault = vaultConfigOf(options);
+  if (vault === undefined) return undefined;
+  const names = new ServerNames(options.advertise ?? [], hostAddresses).certify();
+  return { ...vault, trustDomain, names };
 }
 
 export const CONSUL_ADDRESS_DEFAULT = "http://127.0.0.1:8500";

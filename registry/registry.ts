@@ -47,6 +47,8 @@ import { RootRotation } from "./credentials/rotation/root-rotation.ts";
 import { SharedRoots } from "./credentials/rotation/shared-roots.ts";
 import { ServerSigner, startCertificateRenewal } from "./credentials/server-certificate.ts";
 import { SecretCodec } from "./credentials/stored-secrets.ts";
+import type { VaultCaConfig } from "./credentials/vault/vault-pki.ts";
+import { VaultRenewal } from "./credentials/vault/vault-renewal.ts";
 import { isLive, LiveFeed } from "./dashboard/live.ts";
 import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
 import { dashboardRoutes } from "./dashboard/routes.ts";
@@ -126,6 +128,8 @@ export interface RegistryConfig extends BackupConfig {
   readonly pluginDir?: string | undefined;
   /** The Consul that stores the mesh's state. Default: SQLite in the state directory. */
   readonly consul?: ConsulAccess;
+  /** The Vault that signs and renews the intermediate. */
+  readonly vault?: VaultCaConfig | undefined;
   /** Discovery sources to watch. A Consul that stores the state is always watched. */
   readonly sources?: SourcesFile;
   /**
@@ -163,11 +167,14 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   const files = new CaFiles(config.stateDir, stateFiles);
   const { certificateLifetimeMs } = config;
   const meter = new ServerMeter();
+  const vault = config.vault && new VaultRenewal(config.vault, { ...deps, files });
+  await vault?.ensureCa();
   const issuer = await Issuer.open(config.trustDomain, {
     files,
+    vault,
     onRequest: (refusal) => meter.certificateRequested(refusal),
     nowMs: () => clock.wallMs(),
-    ...(certificateLifetimeMs === undefined ? {} : { leafLifetimeMs: certificateLifetimeMs }),
+    leafLifetimeMs: certificateLifetimeMs,
   });
   const meshKeys = openMeshKeys(config.stateDir);
   const store = await openStore(config, deps, meshKeys);
@@ -596,6 +603,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     if (gossip !== undefined) announcer.start();
     mesh.onPublished = async () => auditExport.update(await store.state());
     await mesh.onPublished();
+    vault?.start(issuer);
     return {
       get url() {
         return names.urls(port)[0] ?? "";
@@ -611,6 +619,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       routes: routesOf(app),
       close: async () => {
         await rotation.stop();
+        await vault?.stop();
         void localAccess.close();
         orders.stop();
         library.stop();

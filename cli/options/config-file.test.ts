@@ -100,6 +100,7 @@ const openToken = join(directory, "open-token");
 writeFileSync(openToken, "secret\n");
 chmodSync(openToken, 0o644);
 const CONSUL = "registry consul\n";
+const VAULT = "vault-address https://v\nvault-token-file /no/token\n";
 const SERVER_REJECTS: readonly [name: string, text: string, message: string, exitCode: number][] = [
   ["two options joined by a literal \\n", "advertise a\\nregistry consul", ":1: the line", 2],
   ["two advertised names on one line", "advertise a.example b.example", "--advertise", 2],
@@ -111,6 +112,11 @@ const SERVER_REJECTS: readonly [name: string, text: string, message: string, exi
   ["a world-readable Consul token", `${CONSUL}consul-token-file ${openToken}`, "chmod 600", 2],
   ["a missing Consul token", `${CONSUL}consul-token-file /no/token`, "/no/token", 1],
   ["a missing Consul CA", `${CONSUL}consul-address https://c\nconsul-ca-file /no/ca`, "/no/ca", 1],
+  ["a Vault option without an address", "vault-ttl 1h", "--vault-address", 2],
+  ["a remote Vault without TLS", VAULT.replace("https", "http"), "only for loopback", 2],
+  ["two logins to Vault", `${VAULT}vault-role-id a`, "one login", 2],
+  ["a Vault mount that leaves its path", `${VAULT}vault-pki-mount ../sys`, "--vault-pki-mount", 2],
+  ["a Vault lifetime without a unit", `${VAULT}vault-ttl 720`, "--vault-ttl", 2],
   ["a missing sources file", "sources /no/sources.yaml", "/no/sources.yaml", 2],
 ];
 for (const [name, text, message, exitCode] of SERVER_REJECTS) {

@@ -22,6 +22,15 @@ export interface ServerOptions {
   readonly consulAddress?: string;
   readonly consulTokenFile?: string;
   readonly consulCaFile?: string;
+  readonly vaultAddress?: string;
+  readonly vaultCaFile?: string;
+  readonly vaultNamespace?: string;
+  readonly vaultPkiMount?: string;
+  readonly vaultTtl?: string;
+  readonly vaultTokenFile?: string;
+  readonly vaultRoleId?: string;
+  readonly vaultSecretIdFile?: string;
+  readonly vaultApproleMount?: string;
   readonly sources?: string;
   /** All given options, as the lines of an options file. A backup stores them. */
   readonly optionLines?: readonly string[];
@@ -52,6 +61,7 @@ interface CaCommands {
   csr(): Promise<string>;
   import(directory: string): Promise<InstalledIntermediate>;
   readNewCa(directory: string): Promise<CheckedCa>;
+  requestNewCa(): Promise<CheckedCa>;
   createNewCa(rootKeyFile: string | undefined, isRootKeyOnline: boolean): Promise<CheckedCa>;
   moveRootKey(file: string): void;
   renew(rootKeyFile: string): Promise<InstalledIntermediate>;

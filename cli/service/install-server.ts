@@ -85,6 +85,6 @@ function start(): void {
   const reason = log.findLast((line) => line.startsWith("error:")) ?? stderr;
   throw new CommandFailure(
     `${SERVER_UNIT} does not start: ${reason}`,
-    `\`journalctl -u ${SERVER_UNIT} -n 50\` has the details; systemd keeps retrying`,
+    `\`journalctl -u ${SERVER_UNIT} -n 50\` has the details; systemd retries unless the exit code is 2`,
   );
 }

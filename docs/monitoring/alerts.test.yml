@@ -185,21 +185,20 @@ tests:
   - name: authorities, gateway certificates and the token fire before they expire
     interval: 1m
     input_series:
-      - { series: 'citadel_server_root_cert_expiry_timestamp{instance="a"}', values: "8640000x10" }
-      - { series: 'citadel_server_root_cert_expiry_timestamp{instance="b"}', values: "300000000x10" }
-      - { series: 'citadel_server_cert_chain_expiry_timestamp{instance="b"}', values: "15000000x10" }
-      - { series: 'citadel_server_cert_chain_expiry_timestamp{instance="c"}', values: "864000x10" }
+      - { series: 'ironmesh_server_ca_warnings{instance="a"}', values: "1x20" }
+      - { series: 'ironmesh_server_ca_warnings{instance="b"}', values: "0x10 1x10" }
+      - { series: 'ironmesh_server_ca_warnings{instance="c"}', values: "2x20" }
       - { series: 'ironmesh_server_gateway_certificate_expiry_timestamp_seconds{name="a"}', values: "86400x10" }
       - { series: 'ironmesh_server_gateway_certificate_expiry_timestamp_seconds{name="b"}', values: "864000x10" }
       - { series: 'ironmesh_server_scrape_token_expiry_timestamp_seconds', values: "1209900x10" }
     alert_rule_test:
-      - eval_time: 2m
+      - eval_time: 16m
         alertname: IronmeshAuthorityExpiring
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
-            exp_annotations: { summary: "A CA certificate expires soon. Run `meshctl status` against this server for the next action." }
+            exp_annotations: { summary: "A CA certificate expires soon, or Vault cannot renew it. Run `meshctl status` against this server for the next action." }
           - exp_labels: { severity: warning, instance: c }
-            exp_annotations: { summary: "A CA certificate expires soon. Run `meshctl status` against this server for the next action." }
+            exp_annotations: { summary: "A CA certificate expires soon, or Vault cannot renew it. Run `meshctl status` against this server for the next action." }
       - eval_time: 2m
         alertname: IronmeshGatewayCertificateExpiring
         exp_alerts:

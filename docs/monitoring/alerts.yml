@@ -116,12 +116,11 @@ groups:
         annotations:
           summary: The config server stores no changes. Consul is unreachable, or the store was rolled back.
       - alert: IronmeshAuthorityExpiring
-        expr: |
-          citadel_server_root_cert_expiry_timestamp - time() < 180 * 86400
-          or citadel_server_cert_chain_expiry_timestamp - time() < 90 * 86400
+        expr: ironmesh_server_ca_warnings > 0
+        for: 15m
         labels: { severity: warning }
         annotations:
-          summary: A CA certificate expires soon. Run `meshctl status` against this server for the next action.
+          summary: A CA certificate expires soon, or Vault cannot renew it. Run `meshctl status` against this server for the next action.
       - alert: IronmeshGatewayCertificateExpiring
         expr: min by (name) (ironmesh_server_gateway_certificate_expiry_timestamp_seconds) - time() < 2 * 86400
         labels: { severity: critical }

@@ -8,7 +8,7 @@ import { createCaCsr, createIntermediate, createRoot } from "../../agent/pki/x50
 import { CaChain, subjectOf } from "./ca-chain.ts";
 import { caWarningsOf, expiriesOf, isBuiltIn } from "./ca-expiry.ts";
 import { CaFiles, type Root } from "./ca-files.ts";
-import { readCacerts, readKeyOf } from "./cacerts.ts";
+import { type CheckedCa, readCacerts, readKeyOf } from "./cacerts.ts";
 import { type ChainUse, checkChain } from "./check-chain.ts";
 import { INTERMEDIATE_LIFETIME_MS, ROOT_LIFETIME_MS } from "./issuer.ts";
 
@@ -17,6 +17,7 @@ export interface CaCommandsConfig extends ChainUse {
   /** Undefined: that of the state directory, or else the default. */
   readonly trustDomain: string | undefined;
   readonly defaultTrustDomain: string;
+  requestFromVault(trustDomain: string): Promise<CheckedCa>;
 }
 
 export class CaCommands {
@@ -102,6 +103,11 @@ export class CaCommands {
     return { ca: { root: { certificatePem: rootPem }, intermediate }, warnings };
   }
 
+  /** Lets Vault sign an intermediate for a rotation. Changes nothing on this server. */
+  requestNewCa(): Promise<CheckedCa> {
+    return this.#config.requestFromVault(this.#trustDomain);
+  }
+
   /**
    * Creates a built-in CA for a rotation. With `rootKeyFile`, only that file gets the root key. A
    * server without a root key never gets one by default.
@@ -110,7 +116,7 @@ export class CaCommands {
     const hasKey = this.#withFiles((files) => files.readRoot()?.keyPem !== undefined);
     if (!hasKey && rootKeyFile === undefined && !isRootKeyOnline)
       throw new Error(
-        "this server has no root key: choose the new root with --cacerts DIR, --root-key-out FILE or --built-in",
+        "this server has no root key: choose the new root with --cacerts DIR, --vault, --root-key-out FILE or --built-in",
       );
     const request = { trustDomain: this.#trustDomain, nowMs: this.#config.nowMs };
     const root = await createRoot({ ...request, lifetimeMs: ROOT_LIFETIME_MS }, ROOT_LIFETIME_MS);

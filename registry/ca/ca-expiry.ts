@@ -1,8 +1,9 @@
 // When the CA's certificates need an operator, and the next action. `meshctl check`, `meshctl
-// status` and the dashboard show this. docs/monitoring/alerts.yml has the same thresholds.
+// status`, the dashboard and the metric ironmesh_server_ca_warnings show this.
 import { X509Certificate } from "node:crypto";
 import type { CaWarning } from "../../agent/api/session/session.ts";
-import { type CaChain, subjectOf } from "./ca-chain.ts";
+import { BACKDATE_MS } from "../../agent/base/clock.ts";
+import { type CaChain, type Intermediate, subjectOf } from "./ca-chain.ts";
 
 /** A new root may need a decision of the security team, so the warning comes early. */
 const ROOT_SOON_MS = 180 * 86_400_000;
@@ -17,15 +18,26 @@ export interface CaExpiry {
   readonly action: string;
 }
 
+export interface VaultStatus {
+  /** Why the last check or renewal failed, with the next action. */
+  readonly failure: string | undefined;
+}
+
 const ACTIONS = {
   root: "Run `meshctl ca rotate` on a config server before the root expires.",
   automatic: "The config server renews it, and logs a failure.",
+  vault: "The config server renews it through Vault.",
+  vaultIssuer: "Give Vault's PKI mount a new default issuer under the same root.",
   offline: "Run `meshctl ca renew --root-key FILE` on the config server.",
   imported: "Get a new chain from your CA, and run `meshctl ca import DIR` on the config server.",
 };
 
 /** One entry for the root, and one for each certificate of the chain. */
-export function expiriesOf(chain: CaChain, hasRootKey: boolean): readonly CaExpiry[] {
+export function expiriesOf(
+  chain: CaChain,
+  hasRootKey: boolean,
+  vault?: VaultStatus,
+): readonly CaExpiry[] {
   const read = (pem: string) => ({
     name: subjectOf(pem),
     notAfterMs: Date.parse(new X509Certificate(pem).validTo),
@@ -34,13 +46,36 @@ export function expiriesOf(chain: CaChain, hasRootKey: boolean): readonly CaExpi
   const renewal = hasRootKey ? "automatic" : isBuiltIn(chain.rootPem) ? "offline" : "imported";
   return [
     { kind: "root", ...root, soonMs: ROOT_SOON_MS, action: ACTIONS.root },
-    ...chain.certificates.map(read).map((one) => ({
+    ...chain.certificates.map(read).map((one, at) => ({
       kind: "intermediate" as const,
       ...one,
       soonMs: INTERMEDIATE_SOON_MS,
-      action: ACTIONS[one.notAfterMs < root.notAfterMs ? renewal : "root"],
+      action:
+        ACTIONS[one.notAfterMs < root.notAfterMs ? (vault ? "vaultIssuer" : renewal) : "root"],
+      ...(vault && at === 0 ? renewalByVault(chain, vault) : {}),
     })),
   ];
+}
+
+/** A failure needs attention at once. Otherwise, only a missed renewal does. */
+function renewalByVault({ intermediate, rootPem }: CaChain, { failure }: VaultStatus) {
+  return failure === undefined
+    ? { soonMs: lifetimeMsOf(intermediate, rootPem) / 3, action: ACTIONS.vault }
+    : { soonMs: Infinity, action: `Its renewal fails: ${failure}.` };
+}
+
+/**
+ * The lifetime of an intermediate from Vault, without its backdating. That is at most half of the
+ * issuer's age, and so at most the distance between their starts: see vault-pki.ts.
+ */
+export function lifetimeMsOf({ certificatePem, issuers }: Intermediate, rootPem: string): number {
+  const own = new X509Certificate(certificatePem);
+  const issuerFromMs = Date.parse(new X509Certificate(issuers?.[0] ?? rootPem).validFrom);
+  const fromMs = Date.parse(own.validFrom);
+  return Math.max(
+    0,
+    Date.parse(own.validTo) - fromMs - Math.min(BACKDATE_MS, Math.max(0, fromMs - issuerFromMs)),
+  );
 }
 
 /** Whether createRoot() named this root. */

@@ -8,6 +8,7 @@ import { CHAIN_LENGTH_MAX } from "../../agent/pki/chain-length.ts";
 import { sha256OfCertificate, writePem } from "../../agent/pki/pem.ts";
 import { x509 } from "../../agent/pki/x509-package.ts";
 import { type Intermediate, subjectOf } from "./ca-chain.ts";
+import type { Ca } from "./ca-files.ts";
 import { isSignedBy, readChain, readKey } from "./check-credential.ts";
 
 const FILE_BYTES_MAX = 65_536;
@@ -18,6 +19,12 @@ const RSA_BITS_MIN = 2_048;
 export interface Cacerts {
   readonly rootPem: string;
   readonly intermediate: Intermediate;
+  readonly warnings: readonly string[];
+}
+
+/** A validated CA, and its limitations as sentences for the operator. */
+export interface CheckedCa {
+  readonly ca: Ca;
   readonly warnings: readonly string[];
 }
 
@@ -60,11 +67,11 @@ export function readCacerts(directory: string, state: ServerState): Result<Cacer
 }
 
 /** Returns the certificates from the first of `own` to the root. */
-function buildPath(
+export function buildPath(
   own: Certificates,
   others: Certificates,
   roots: Certificates,
-  { caSha256, nowMs }: ServerState,
+  { caSha256, nowMs }: Omit<ServerState, "keys">,
 ): Result<Certificates, { readonly file: FileName; readonly reason: string }> {
   const refuse = (file: FileName, reason: string) => err({ file, reason });
   const [first] = own;
@@ -143,9 +150,9 @@ function readFile<T>(path: string, parse: (text: string) => Result<T, string>): 
   return parsed.ok ? parsed : err(`${path}: ${parsed.error}`);
 }
 
-const pemOf = (one: X509Certificate): string => writePem(one.raw, "CERTIFICATE");
+export const pemOf = (one: X509Certificate): string => writePem(one.raw, "CERTIFICATE");
 
-const isIssuedBy = (one: X509Certificate, issuer: X509Certificate): boolean =>
+export const isIssuedBy = (one: X509Certificate, issuer: X509Certificate): boolean =>
   one.issuer === issuer.subject && isSignedBy(one, issuer);
 
 /** A breadth-first search, because a cross-signed CA has several certificates. */

@@ -25,7 +25,7 @@ import {
   readCsr,
 } from "../../agent/pki/x509.ts";
 import { type AltNames, CaChain, type Intermediate } from "./ca-chain.ts";
-import { type CaExpiry, expiriesOf } from "./ca-expiry.ts";
+import { type CaExpiry, expiriesOf, type VaultStatus } from "./ca-expiry.ts";
 import type { Ca, CaFiles, Root } from "./ca-files.ts";
 import { type Membership, serialFor } from "./membership-serial.ts";
 
@@ -68,12 +68,14 @@ export type IssueRefusal = CsrRefusal | "identity_not_granted";
 
 export interface IssuerDeps {
   readonly files: CaFiles;
+  /** Present if Vault renews the intermediate. */
+  readonly vault?: VaultStatus | undefined;
   readonly nowMs: () => number;
   /**
    * Lifetime of all certificates except the CA's own. Default: LEAF_LIFETIME_MS; shorter values are
    * for tests.
    */
-  readonly leafLifetimeMs?: number;
+  readonly leafLifetimeMs?: number | undefined;
   /** Called for each certificate request, with undefined if it was signed. */
   readonly onRequest?: (refusal: IssueRefusal | undefined) => void;
 }
@@ -92,6 +94,7 @@ export class Issuer {
   readonly trustDomain: string;
   readonly leafLifetimeMs: number;
   readonly #files: CaFiles;
+  readonly #vault: VaultStatus | undefined;
   readonly #nowMs: () => number;
   readonly #onRequest: IssuerDeps["onRequest"];
   #chain: CaChain;
@@ -108,6 +111,7 @@ export class Issuer {
     this.#chain = chain;
     this.#hasRootKey = hasRootKey;
     this.#files = deps.files;
+    this.#vault = deps.vault;
     this.#nowMs = deps.nowMs;
     this.#onRequest = deps.onRequest;
     this.leafLifetimeMs = deps.leafLifetimeMs ?? LEAF_LIFETIME_MS;
@@ -164,6 +168,10 @@ export class Issuer {
     return this.#chain.rootPem;
   }
 
+  get intermediate(): Intermediate {
+    return this.#chain.intermediate;
+  }
+
   get hasRootKey(): boolean {
     return this.#hasRootKey;
   }
@@ -215,7 +223,7 @@ export class Issuer {
   }
 
   get expiries(): readonly CaExpiry[] {
-    return expiriesOf(this.#chain, this.#hasRootKey);
+    return expiriesOf(this.#chain, this.#hasRootKey, this.#vault);
   }
 
   /**

@@ -12,6 +12,7 @@ import {
   prometheusPieces,
 } from "../../agent/observe/metrics/prometheus.ts";
 import { addressBlocks, isBlock } from "../../agent/policy/match/address-block.ts";
+import { caWarningsOf } from "../ca/ca-expiry.ts";
 import type { Issuer } from "../ca/issuer.ts";
 import type { SecretCodec } from "../credentials/stored-secrets.ts";
 import { refuse } from "../http/errors.ts";
@@ -124,6 +125,12 @@ async function expiryFamilies(
       "gauge",
       "When the first certificate of the CA's chain expires.",
       issuer.notAfterMs / 1_000,
+    ),
+    familyOf(
+      "ironmesh_server_ca_warnings",
+      "gauge",
+      "CA certificates that expire soon, or that Vault cannot renew.",
+      caWarningsOf(issuer.expiries, clock.wallMs()).caWarnings?.length ?? 0,
     ),
     familyOf(
       "ironmesh_server_gateway_certificate_expiry_timestamp_seconds",

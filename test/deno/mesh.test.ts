@@ -72,6 +72,10 @@ function underDeno(runtime: string): void {
     expect(suite("security/revocation-gossip")).toBe(1);
   });
 
+  test("a mesh moves to Vault's root, with AppRole over HTTPS", () => {
+    expect(suite("vault/mesh", "first start|one command")).toBe(2);
+  });
+
   test("an agent checks requests with a rate limit service", () => {
     expect(suite("traffic/rate-limit-service", "^concurrent")).toBe(1);
   });

@@ -19,11 +19,12 @@ const POLL_MS = 500;
 const UNAVAILABLE_MAX_MS = 120_000;
 const HINT_AFTER_MS = 15_000;
 const NAMES_MAX = 10;
-const START = ["cacerts", "rootKeyOut", "builtIn", "compromised", "pause"];
+const START = ["cacerts", "vault", "rootKeyOut", "builtIn", "compromised", "pause"];
 const RESUME = "the servers continue the rotation: watch it with `meshctl ca rotate --resume`";
 
 interface RotateOptions {
   readonly cacerts?: string;
+  readonly vault?: boolean;
   readonly rootKeyOut?: string;
   readonly builtIn?: boolean;
   readonly compromised?: boolean;
@@ -43,6 +44,11 @@ export function defineRotate(
 ): void {
   const options: readonly (readonly [flags: string, help: string, conflicts: string[]])[] = [
     ["--cacerts <dir>", "rotate to your own CA, from a directory as for `meshctl ca import`", []],
+    [
+      "--vault",
+      "rotate to the root of the Vault in the server's options",
+      ["cacerts", "rootKeyOut", "builtIn"],
+    ],
     [
       "--root-key-out <file>",
       "create a built-in root, and write its key only to this new file",
@@ -135,9 +141,11 @@ async function startRequest(
   if (phase !== undefined && !options.compromised)
     throw new CommandFailure("a rotation is already running", RESUME);
   const commands = await programs.ca(server);
-  const { ca, warnings } = await (options.cacerts === undefined
-    ? commands.createNewCa(options.rootKeyOut, options.builtIn === true)
-    : commands.readNewCa(options.cacerts));
+  const { ca, warnings } = await (options.vault
+    ? commands.requestNewCa()
+    : options.cacerts === undefined
+      ? commands.createNewCa(options.rootKeyOut, options.builtIn === true)
+      : commands.readNewCa(options.cacerts));
   for (const warning of warnings) terminal.err(`warning: ${clean(warning)}`);
   if (options.pause) terminal.out(ca.root.certificatePem.trimEnd());
   return {

@@ -14,6 +14,9 @@ export class TestVault {
   readonly httpsUrl: string;
   rootToken = "";
   readonly #directory = mkdtempSync(join(tmpdir(), "ironmesh-vault-"));
+  /** Serves request(), also from another network namespace. */
+  readonly #socket = join(this.#directory, "api.sock");
+  #prefix: readonly string[] = [];
   #unsealKey: string | undefined;
   #child: ChildProcess | undefined;
 
@@ -22,16 +25,25 @@ export class TestVault {
     this.httpsUrl = `https://${https}`;
   }
 
-  /** Resolves once Vault is unsealed. `tls` has the paths of PEM files for `httpsUrl`. */
-  static async start(tls?: { certificate: string; key: string }): Promise<TestVault> {
+  /**
+   * Resolves once Vault is unsealed. `tls` has the paths of PEM files for `httpsUrl`. Vault listens
+   * in the network namespace `namespace`, if given.
+   */
+  static async start(
+    tls?: { certificate: string; key: string },
+    namespace?: string,
+  ): Promise<TestVault> {
     const [http, https] = [`127.0.0.1:${await freePort()}`, `127.0.0.1:${await freePort()}`];
     const vault = new TestVault(http, https);
+    if (namespace !== undefined) vault.#prefix = ["ip", "netns", "exec", namespace];
     const secure = tls && { address: https, tls_cert_file: tls.certificate, tls_key_file: tls.key };
     const config = {
       storage: { file: { path: join(vault.#directory, "data") } },
-      listener: [{ address: http, tls_disable: true }, secure].flatMap((tcp) =>
-        tcp ? { tcp } : [],
-      ),
+      listener: [
+        { unix: { address: vault.#socket } },
+        { tcp: { address: http, tls_disable: true } },
+        ...(secure ? [{ tcp: secure }] : []),
+      ],
       disable_mlock: true,
     };
     writeFileSync(join(vault.#directory, "vault.json"), JSON.stringify(config));
@@ -44,7 +56,8 @@ export class TestVault {
     const script = join(import.meta.dir, "../../../.ci/vault");
     const executable = execFileSync("bash", [script], { encoding: "utf8" }).trim();
     const args = ["server", "-log-level=error", `-config=${join(this.#directory, "vault.json")}`];
-    const child = spawn(executable, args, { stdio: ["ignore", "ignore", "inherit"] });
+    const [file = "", ...words] = [...this.#prefix, executable, ...args];
+    const child = spawn(file, words, { stdio: ["ignore", "ignore", "inherit"] });
     this.#child = child;
     const deadline = performance.now() + READY_WITHIN_MS;
     while (!(await this.request("GET", "sys/seal-status").catch(() => false))) {
@@ -76,6 +89,7 @@ export class TestVault {
       headers: { "x-vault-token": token },
       body: body === undefined ? null : JSON.stringify(body),
       keepalive: false,
+      unix: this.#socket,
     });
     const text = await response.text();
     if (!response.ok) throw new Error(`${method} ${path}: ${response.status} ${text}`);

@@ -40,6 +40,11 @@ argument_specs:
         type: str
         default: ""
         description: A local directory in the layout of Istio's cacerts. The role imports it. On a running mesh, first change the root with meshctl ca rotate.
+      mesh_server_vault_credential:
+        type: str
+        default: ""
+        no_log: true
+        description: The token for HashiCorp Vault, or the secret ID if the options have vault-role-id. The role adds the option for its file.
       mesh_server_consul_token:
         type: str
         default: ""

@@ -108,6 +108,18 @@
   diff: false
   notify: Restart the server
 
+# The server reads this file at each use, so a change needs no restart.
+- name: Install the credential for Vault
+  ansible.builtin.copy:
+    content: "{{ mesh_server_vault_credential }}"
+    dest: "{{ mesh_server_vault_credential_file }}"
+    owner: "{{ omit if ansible_check_mode else 'ironmesh-server' }}"
+    group: root
+    mode: "0600"
+  when: mesh_server_vault_credential | length > 0
+  no_log: true
+  diff: false
+
 - name: Install the configuration
   ansible.builtin.template:
     src: server.conf.j2

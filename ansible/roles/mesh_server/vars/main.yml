@@ -8,6 +8,7 @@ mesh_server_operator: ansible-{{ inventory_hostname | regex_replace('[^A-Za-z0-9
 # Lists the resources that the role has applied, so that it can delete them later.
 mesh_server_record: /var/lib/ironmesh/ansible-resources.json
 mesh_server_consul_token_file: /etc/ironmesh/consul-token
+mesh_server_vault_credential_file: /etc/ironmesh/vault-credential
 mesh_server_others: "{{ mesh_server_cluster | reject('eq', inventory_hostname) | list }}"
 mesh_server_plugin_dir: /etc/ironmesh/plugins
 mesh_server_is_packaged: "{{ mesh_package | default('') | length > 0 }}"
