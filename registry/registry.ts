@@ -228,6 +228,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       onReceipt: (receipt) => {
         const position = receipts.open(receipt);
         if (position !== undefined) void store.expectAtLeast(position);
+        return position !== undefined;
       },
       signer,
       meter,
@@ -406,6 +407,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         hub,
         cipher,
         announcer,
+        revocations,
         clock,
         issuer,
         receipts,

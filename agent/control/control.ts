@@ -213,7 +213,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       verifySigned,
       onRestorePending: (server) =>
         void import("./session/restore-evidence.ts")
-          .then(({ sendEvidence }) => sendEvidence(server, { applier, tls }))
+          .then(({ sendEvidence }) => sendEvidence(server, { ...deps, applier, tls }))
           .catch((cause: unknown) =>
             deps.log.warn("cannot send evidence to the restored server; will retry", {
               server,

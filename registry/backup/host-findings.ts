@@ -2,7 +2,8 @@
 import type { RestoreFinding } from "../../agent/api/operator/restore.ts";
 import { canonicalJson } from "../../agent/api/resource.ts";
 import type { HostChange } from "../changes/host-changes.ts";
-import type { HostRecord } from "../store/store.ts";
+import { restoreRevocations } from "../changes/revocation-changes.ts";
+import type { HostRecord, MeshState } from "../store/store.ts";
 import type { Evidence } from "./evidence.ts";
 
 export interface HostPlan {
@@ -11,10 +12,13 @@ export interface HostPlan {
   readonly change: HostChange;
 }
 
-export function planHosts(evidence: Evidence, stored: readonly HostRecord[]): HostPlan {
-  const before = new Map(stored.map((host) => [host.name, host]));
-  const after = new Map(before);
-  for (const { receipt } of evidence.newer) after.set(receipt.host.name, receipt.host);
+export function planHosts(evidence: Evidence, state: MeshState): HostPlan {
+  const before = new Map(state.hosts.map((host) => [host.name, host]));
+  // A revoked host still has a valid receipt from before its revocation.
+  const hosts = evidence.newer.map(({ receipt }) => receipt.host);
+  const revoked = restoreRevocations({ ...state, hosts, revocations: [] }, state.revocations ?? []);
+  const after = new Map([...hosts, ...revoked.putHosts].map((host) => [host.name, host]));
+  for (const name of revoked.removeHosts ?? []) after.delete(name);
   const findings: RestoreFinding[] = [];
   const putHosts: HostRecord[] = [];
   for (const [name, host] of after) {
@@ -24,6 +28,11 @@ export function planHosts(evidence: Evidence, stored: readonly HostRecord[]): Ho
     putHosts.push({ ...host, ready: before.get(name)?.ready ?? [] });
   }
   const actions = findings.map(({ subject, found }) => `recover ${subject}: ${found}`);
+  for (const { host, account, reason, atMs, returnedBy } of state.revocations ?? []) {
+    const found = `${account ?? "membership"} revoked (${reason}) at ${new Date(atMs).toISOString()}`;
+    if (returnedBy !== undefined)
+      findings.push({ subject: `host ${host}`, found, effect: "it stays revoked" });
+  }
   return { findings, change: { putHosts, actions } };
 }
 
@@ -34,9 +43,12 @@ function differences(before: HostRecord | undefined, after: HostRecord): string[
     ...had.filter((one) => !has.includes(one)).map((one) => `lost the grant ${one}`),
   ];
   if (before?.memberSinceMs !== after.memberSinceMs) return ["joined after the backup", ...lines];
-  if ((before.minIssuedAtMs ?? 0) < (after.minIssuedAtMs ?? 0))
+  if (
+    (before.minIssuedAtMs ?? 0) < (after.minIssuedAtMs ?? 0) ||
+    before.joinedAtMs < after.joinedAtMs
+  )
     lines.push("replaced its certificate");
-  for (const field of ["labels", "addresses", "removeAfterMs"] as const) {
+  for (const field of ["labels", "addresses", "removeAfterMs", "grantGenerations"] as const) {
     const value = canonicalJson(after[field] ?? null);
     if (canonicalJson(before[field] ?? null) !== value) lines.push(`has ${field} ${value}`);
   }

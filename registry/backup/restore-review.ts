@@ -33,6 +33,8 @@ export interface ReviewDeps {
   readonly hub: Hub;
   readonly cipher: SecretCipher;
   readonly announcer: Pick<Announcer, "hasReplied">;
+  /** Stores the revocations that hosts have handed back. */
+  readonly revocations: { reconcile(): Promise<void> };
   readonly clock: Clock;
 }
 
@@ -89,12 +91,17 @@ export class RestoreReviewer {
   async #recover(id: string): Promise<Result<string[], string>> {
     const plan = await this.#plan();
     if (plan === undefined) return err("no restore is pending");
-    const { pending, change } = plan;
+    const { pending, change, hosts } = plan;
+    if (this.#deps.hub.revocations.returned.length > 0)
+      return err("some revocations of hosts are not stored yet: see the server's log");
     if (pending.id !== id) return err("the findings have changed since that review");
-    const changed = await this.#deps.mesh.changeHosts(LOCAL_OPERATOR, () => change);
+    // A revocation in between must not be overwritten.
+    const changed = await this.#deps.mesh.changeHosts(LOCAL_OPERATOR, (now) =>
+      JSON.stringify(now) === JSON.stringify(hosts) ? change : undefined,
+    );
     if (!changed.ok) {
       const reasons = changed.error.problems.map(({ reason }) => reason).join("; ");
-      return err(`the hosts' records cannot be stored: ${reasons || changed.error.code}`);
+      return err(`the hosts' records cannot be stored: ${reasons || "they have changed"}`);
     }
     const { restoredVersion, newestVersion, findings } = pending;
     return ok([
@@ -105,13 +112,13 @@ export class RestoreReviewer {
   async #plan() {
     const evidence = await this.evidence();
     if (evidence === undefined) return undefined;
-    const { hosts } = await this.#deps.store.state();
+    await this.#deps.revocations.reconcile();
+    const state = await this.#deps.store.state();
     const { latest } = this.#deps.hub;
-    const { findings: ofHosts, change } = planHosts(evidence, hosts);
-    const known = [...hosts, ...change.putHosts].map(({ name }) => name);
+    const { findings: ofHosts, change } = planHosts(evidence, state);
+    const known = [...state.hosts, ...change.putHosts].map(({ name }) => name);
     const gaps = [...new Set([...known, ...evidence.unproven.keys()])]
       .filter((name) => evidence.hosts.get(name)?.resources === undefined)
-      .filter((name) => !change.removeHosts?.includes(name))
       .map(
         (name): RestoreFinding => ({
           subject: `host ${name}`,
@@ -131,7 +138,7 @@ export class RestoreReviewer {
       newestVersion: (evidence.newer[0]?.receipt ?? evidence.restored).version,
       findings,
     };
-    return { pending, change };
+    return { pending, change, hosts: state.hosts };
   }
 
   #whyNoEvidence(host: string, { unproven }: Evidence): string {

@@ -12,6 +12,7 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { serverTls } from "../../agent/control/client/server-tls.ts";
 import { sendEvidence } from "../../agent/control/session/restore-evidence.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { RevocationList } from "../../agent/pki/revocation-list.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
@@ -81,17 +82,22 @@ async function joinHost(host: string, text: string) {
 async function connect(name: string, credentials: Credentials) {
   const agent = new TestAgent(server, credentials);
   await agent.opened();
-  agent.hello(name);
+  const list = new RevocationList();
+  agent.socket.on("message", (data) => {
+    for (const line of JSON.parse(String(data)).lines ?? []) list.add(line);
+  });
+  agent.hello(name, { revocations: [] });
   const { manifest, bodies } = await agent.manifest();
   agent.socket.close();
-  return { credentials, bodies, receipt: manifest.receipt, unitHashes: manifest.units };
+  return { credentials, bodies, list, receipt: manifest.receipt, unitHashes: manifest.units };
 }
 type Host = Awaited<ReturnType<typeof connect>>;
 
-function report({ credentials: { cert, key }, bodies, ...version }: Host): Promise<void> {
+function report({ credentials: { cert, key }, bodies, list, ...version }: Host): Promise<void> {
   const unit = (hash: string) =>
     bodies.map((body) => ({ hash, body })).find(({ body }) => sha256Hex(body) === hash);
   return sendEvidence(server.url, {
+    revocations: { list },
     applier: { ...version, unit },
     tls: () =>
       serverTls({ trustDomain, roots: server.trustBundle }, { certificates: [cert], keyPem: key }),
@@ -109,6 +115,8 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
     let old: Host;
     let late: Host;
     let stolen: Host;
+    /** Joins after the backup, and is removed again. */
+    let brief: Host;
 
     beforeAll(async () => {
       root = mkdtempSync(join(tmpdir(), "ironmesh-backup-"));
@@ -132,6 +140,9 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       await cli("delete authorizationpolicy dropped");
       late = await connect("late", await joinHost("late", lateToken));
       await cli("grant remove old default/db");
+      brief = await connect("brief", await joinHost("brief", await tokenFor("brief")));
+      for (const name of ["stolen", "brief"]) await cli(`host remove ${name}`);
+      await cli("grant remove late default/db");
       old = await connect("old", first);
     });
     afterAll(async () => {
@@ -229,12 +240,13 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
 
     test("the review lists the hosts' newer changes, and an earlier id confirms nothing", async () => {
       const earlier = await reviewId();
-      for (const host of [stolen, late, old]) await report(host);
+      for (const host of [stolen, brief, late, old]) await report(host);
       const review = await local("review");
       for (const line of [
         /added +exists only on hosts/,
         /edited +differs on hosts/,
         /dropped +missing on hosts/,
+        /host stolen +membership revoked/,
         /host late +joined after the backup/,
         /host old .*default\/db/,
       ])
@@ -248,7 +260,8 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       await local(`confirm ${await reviewId()} --reinstate operator/admin`);
       expect([await statusAs(admin), await statusAs(fired)]).toEqual([200, 401]);
       expect((await selfOf(old)).body.serviceAccounts).toEqual(["default/app"]);
-      expect((await selfOf(late)).status).toBe(200);
+      expect((await selfOf(late)).body.serviceAccounts).toEqual(["default/app"]);
+      for (const host of [stolen, brief]) expect((await selfOf(host)).status).toBe(401);
       expect((await connect("old", old.credentials)).bodies.join()).toContain("added");
       expect((await joinHost("late", lateToken)).status).toBe(403);
       expect((await joinHost("web-1", groupToken)).status).toBe(403);

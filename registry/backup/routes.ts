@@ -6,6 +6,7 @@ import { BACKUP_PATH, RESTORE_PATH, RESTORE_PENDING } from "../../agent/api/oper
 import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { RECEIPT_CHARS_MAX, UNITS_MAX } from "../../agent/api/session/deltas.ts";
 import { EVIDENCE_PATH, type EvidenceResponse } from "../../agent/api/session/restore.ts";
+import { LINES_PER_MESSAGE_MAX } from "../../agent/api/session/revocations.ts";
 import type { Issuer } from "../ca/issuer.ts";
 import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse } from "../http/errors.ts";
@@ -21,6 +22,7 @@ const EVIDENCE_BYTES_MAX = 4_194_304;
 const evidenceBody = z.strictObject({
   receipt: z.string().max(RECEIPT_CHARS_MAX).optional(),
   units: z.array(z.string().length(64)).max(UNITS_MAX).optional(),
+  revocations: z.array(z.string()).max(LINES_PER_MESSAGE_MAX).optional(),
   bodies: z.array(z.string()).max(UNITS_MAX).optional(),
 });
 const confirmBody = z.strictObject({ id: z.string().optional(), reinstate: z.array(z.string()) });
@@ -100,10 +102,17 @@ async function addEvidence(c: Context<Env>, evidence: Evidence | undefined, deps
   const body = await readBody(c, evidenceBody);
   if (!body.ok) return body.error;
   const receipt = deps.receipts.open(body.value.receipt ?? "");
-  if (receipt && evidence) return c.json(evidence.add(receipt, body.value));
   const prefix = hostIdentity(deps.issuer.trustDomain, "");
-  const flaw = body.value.receipt === undefined ? "no_receipt" : "invalid_receipt";
-  if (peer.is === "verified" && peer.identity.startsWith(prefix))
-    evidence?.unproven.set(peer.identity.slice(prefix.length), flaw);
+  const isHost = peer.is === "verified" && peer.identity.startsWith(prefix);
+  const host = isHost ? peer.identity.slice(prefix.length) : receipt?.host.name;
+  if (host === undefined)
+    return refuse(c, 401, "not_a_host", "this needs a valid receipt or host certificate");
+  const { revocations } = deps.hub;
+  if (body.value.revocations !== undefined) {
+    revocations.handBack(host, body.value.revocations);
+    return c.json({ wanted: [], summary: revocations.list.summary } satisfies EvidenceResponse);
+  }
+  if (receipt && evidence) return c.json(evidence.add(receipt, body.value));
+  evidence?.unproven.set(host, body.value.receipt === undefined ? "no_receipt" : "invalid_receipt");
   return c.json({ wanted: [] } satisfies EvidenceResponse);
 }

@@ -119,8 +119,8 @@ export interface SessionDeps extends FeedDeps {
   isOfferDue(): boolean;
   /** Records the hello's capabilities, which determine what `latest` contains for this host. */
   recordCapabilities(capabilities: readonly string[]): void;
-  /** Called with the unverified receipt of a hello. */
-  readonly onReceipt?: (receipt: string) => void;
+  /** Called with the unverified receipt of a hello. Returns whether it is valid. */
+  readonly onReceipt?: (receipt: string) => boolean;
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   readonly gossip: GossipPool;
@@ -178,6 +178,8 @@ export class AgentSession {
   #hostFingerprint: string | undefined;
   /** The next version is sent even if its units are the same. */
   #isVersionOwed = false;
+  /** After a rotation of the mesh secret, the agent needs a new receipt as evidence for a restore. */
+  #hasInvalidReceipt = false;
   #acked: Position | undefined;
   #running: Position | undefined;
   #nack: Nack | undefined;
@@ -312,7 +314,8 @@ export class AgentSession {
     this.#isVersionOwed = false;
     const acked = this.#acked;
     // An agent that has the newest version needs no push, so a server restart causes no push storm.
-    if (acked === undefined) return epoch !== this.#ran.epoch || version !== this.#ran.version;
+    if (acked === undefined)
+      return this.#hasInvalidReceipt || epoch !== this.#ran.epoch || version !== this.#ran.version;
     return isOwed || hasMoved || epoch !== acked.epoch;
   }
 
@@ -436,7 +439,8 @@ export class AgentSession {
       agentVersion,
       version,
     });
-    if (hello.receipt !== undefined) this.#deps.onReceipt?.(hello.receipt);
+    this.#hasInvalidReceipt =
+      hello.receipt !== undefined && this.#deps.onReceipt?.(hello.receipt) === false;
     this.#feed = new VersionFeed(hello, this.#deps);
     this.#ran = { epoch: hello.epoch, version: hello.version };
     this.#deadline.cancel();

@@ -77,7 +77,7 @@ export interface HubDeps {
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   /** See Receipts. */
   readonly receiptFor?: (position: Position, digest: string, host: string) => string | undefined;
-  readonly onReceipt?: (receipt: string) => void;
+  readonly onReceipt?: (receipt: string) => boolean;
   /** See CloneDetectorDeps. */
   readonly isSilent?: (host: string) => boolean;
   /** Undefined: no agent receives secrets. */

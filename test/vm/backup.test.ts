@@ -87,6 +87,9 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
     [a, b, c] = await Promise.all([boot("a"), boot("b"), boot("c")]);
     await installServer(c);
     await join(a, "reviews");
+    await c.sh(
+      `echo ${await joinToken(c, "stolen", [])} | meshctl join - --no-check --state-dir /root/stolen`,
+    );
     shareRuntime(a);
     a.write("opt/app.js", `Bun.serve({ port: 9080, fetch: () => new Response("here") });`);
     await a.sh(`systemd-run -q --uid=reviews ${RUNTIME} /opt/app.js`);
@@ -106,6 +109,7 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
 
   test("returns on a fresh machine, and recovers a newer host and policy", async () => {
     await join(b, "productpage");
+    await c.sh("meshctl host remove stolen");
     c.write("root/mesh.yaml", `${REVIEWS_AND_CALLER}---${DENY}`);
     await c.sh("meshctl apply -f /root/mesh.yaml --wait");
     await eventually("the app responds", async () => (await statusOf("")) === "200");
@@ -116,6 +120,7 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
       copyBackup(c);
       const review = await run(c, "restore", "server restore");
       expect(review).toMatch(/AuthorizationPolicy default\/no-secrets +exists only on hosts/);
+      expect(review).toMatch(/host stolen +membership revoked/);
       expect(review).toMatch(/host b +joined after the backup/);
       expect(await statusOf("secret")).toBe("403");
       await c.sh(/meshctl login .*/.exec(review)?.[0] ?? "false");
@@ -167,4 +172,16 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
       for (const host of [a, b]) await untilConnected(host, "mesh-3");
       await c.sh("meshctl status");
     }));
+
+  test("explains a backup from before a rotation of the mesh secret or the root", async () => {
+    const state = "/var/lib/ironmesh/server";
+    const restoreOld = async (): Promise<string> => {
+      await b.sh(`systemctl stop ironmesh-server; mv ${state} /root/current`);
+      return run(b, "restore", "server restore");
+    };
+    expect(await restoreOld()).toMatch(/host a +has evidence under another mesh secret/);
+    await b.sh(`systemctl stop ironmesh-server; rm -r ${state}; mv /root/current ${state}`);
+    await b.sh("systemctl start ironmesh-server; meshctl ca rotate");
+    expect(await restoreOld()).toMatch(/host a +trusts another root/);
+  });
 });

@@ -1,4 +1,5 @@
 // The messages between agents and a config server that was restored, or has a new address (ADR 127).
+import type { Summary } from "./revocations.ts";
 
 /** WebSocket close code of a server that waits for `meshctl server confirm`. The agent then sends evidence. */
 export const RESTORE_CLOSE_CODE = 4503;
@@ -12,11 +13,15 @@ export interface EvidenceRequest {
   readonly receipt?: string | undefined;
   /** Hashes of all units of that version. */
   readonly units?: readonly string[] | undefined;
+  /** Signed lines. A request with this field carries no other evidence. */
+  readonly revocations?: readonly string[] | undefined;
   readonly bodies?: readonly string[] | undefined;
 }
 export interface EvidenceResponse {
   /** `units`, or the hashes of the bodies that the server lacks. Empty: the evidence is complete. */
   readonly wanted: "units" | readonly string[];
+  /** Of the server's list, in response to `revocations`. */
+  readonly summary?: Summary;
 }
 
 /**

@@ -1,10 +1,12 @@
-// Sends the running configuration to a restored server, which compares it with its backup.
+// Sends the revocations and the running configuration to a restored server, which compares it with its backup.
 import {
   EVIDENCE_BODIES_CHARS_MAX,
   EVIDENCE_PATH,
   type EvidenceRequest,
   type EvidenceResponse,
 } from "../../api/session/restore.ts";
+import { LINES_PER_MESSAGE_MAX } from "../../api/session/revocations.ts";
+import type { RevocationList } from "../../pki/revocation-list.ts";
 import { postJson } from "../client/server-client.ts";
 import type { ServerTlsOptions } from "../client/server-tls.ts";
 import type { ConfigApplier } from "../config/applier.ts";
@@ -14,6 +16,7 @@ const REQUESTS_MAX = 64;
 
 interface EvidenceDeps {
   readonly applier: Pick<ConfigApplier, "receipt" | "unitHashes" | "unit">;
+  readonly revocations?: { readonly list: RevocationList } | undefined;
   tls(): ServerTlsOptions;
 }
 
@@ -21,11 +24,19 @@ interface EvidenceDeps {
 export async function sendEvidence(server: string, deps: EvidenceDeps): Promise<void> {
   const { applier } = deps;
   const { receipt } = applier;
-  let request: EvidenceRequest = { receipt };
-  for (let sent = 0; sent < REQUESTS_MAX; sent++) {
+  const post = async (request: EvidenceRequest): Promise<EvidenceResponse> => {
     const response = await postJson(new URL(EVIDENCE_PATH, server), request, deps.tls());
     if (!response.ok) throw new Error(JSON.stringify(response.error));
-    const { wanted } = response.value as EvidenceResponse;
+    return response.value as EvidenceResponse;
+  };
+  // These come first, so the server has them when it counts this host as reported.
+  const { summary } = await post({ receipt, revocations: [] });
+  const lines = deps.revocations?.list.after(0, summary).map(({ line }) => line) ?? [];
+  while (lines.length > 0)
+    await post({ receipt, revocations: lines.splice(0, LINES_PER_MESSAGE_MAX) });
+  let request: EvidenceRequest = { receipt };
+  for (let sent = 0; sent < REQUESTS_MAX; sent++) {
+    const { wanted } = await post(request);
     request =
       wanted === "units"
         ? { receipt, units: applier.unitHashes }

@@ -55,7 +55,11 @@ test("host remove removes the host, and expel is not a command", async () => {
 
 test("context use selects the server of later commands, and context list prints no token", async () => {
   const real = chooseContext(env, "a");
-  writeContext(env.IRONMESH_CONFIG, "b", { ...real, server: "https://127.0.0.1:1" });
+  writeContext(env.IRONMESH_CONFIG, "b", {
+    ...real,
+    server: "https://127.0.0.1:1",
+    advertised: [],
+  });
   expect((await run("context list")).out).toMatch(/^ +a +https:.*\n\* +b +https:/m);
   expect((await run("context list -o json")).out).not.toContain(real.token);
   expect((await run("whoami")).exitCode).toBe(1);
