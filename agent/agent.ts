@@ -172,6 +172,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
       const enforced = threads.setRevoked(ids);
       older.publish();
       control()?.identities.renewRevoked();
+      workloadApi.update();
       return enforced;
     },
   });
@@ -199,8 +200,9 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
       err({ is: "unreachable", reason: "this agent has just started" }),
     isReplaced: () => upgrade.isReplaced,
   });
-  const workloadApi = new LazyWorkloadApi(options, {
+  const workloadApi: LazyWorkloadApi = new LazyWorkloadApi(options, {
     ...common,
+    revocations,
     owners: host.owners,
     containers: () => host.taskNetworks.names,
     client: () => control()?.client,
@@ -327,6 +329,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
           workloadApi.useKeys(keys);
           return activator.useKeys(keys);
         },
+        onRemoved: () => workloadApi.useKeys({ identities: [], trustBundle: [] }),
         onQuotaAccess: (access) => quotas.useAccess(access),
         onSnapshot: (snapshot) => activator.activate(snapshot),
         onSnapshotLost: (closed) => host.redirect.closePorts(closed),

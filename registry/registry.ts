@@ -41,7 +41,7 @@ import { RevocationController } from "./controllers/revocation-controller.ts";
 import { RolloutController } from "./controllers/rollout-controller.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
-import { JwtAuthority } from "./credentials/jwt-authority.ts";
+import { JWT_KEYS_SECRET, JwtAuthority } from "./credentials/jwt-authority.ts";
 import { rotationShareOf } from "./credentials/rotation/progress.ts";
 import { RootRotation } from "./credentials/rotation/root-rotation.ts";
 import { SharedRoots } from "./credentials/rotation/shared-roots.ts";
@@ -375,7 +375,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       ownUrls: () => names.urls(port),
     });
     const rotation = new RootRotation(
-      { signingSecrets: ["revocation/signing-key", "spiffe/jwt-keys"] },
+      { signingSecrets: ["revocation/signing-key", JWT_KEYS_SECRET] },
       {
         ...deps,
         roots,

@@ -84,6 +84,7 @@ export interface ControlDeps {
   readonly explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
   /** Absent if this host cannot run steps of `meshctl adopt`. */
   readonly redirect?: RedirectView | undefined;
+  readonly onRemoved?: SessionDeps["onRemoved"];
   readonly ownReport?: SessionDeps["ownReport"];
   readonly upgrade?: SessionDeps["upgrade"];
   readonly tap?: SessionDeps["tap"];
@@ -209,7 +210,10 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
           .catch((cause: unknown) =>
             deps.log.error("cannot update the roots", { cause: String(cause) }),
           ),
-      onRemoved: () => recordRemoval(files, host),
+      onRemoved: () => {
+        recordRemoval(files, host);
+        deps.onRemoved?.();
+      },
       verifySigned,
       onRestorePending: (server) =>
         void import("./session/restore-evidence.ts")

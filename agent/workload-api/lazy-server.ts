@@ -36,12 +36,18 @@ export class LazyWorkloadApi implements Subsystem {
     if (isFirst && snapshot.workloads.every(({ workloadApi }) => workloadApi === undefined)) return;
     this.#snapshot = snapshot;
     if (isFirst) this.#listen.request();
-    this.useKeys(this.#keys);
+    this.update();
   }
 
   useKeys(keys: ThreadKeys): void {
     this.#keys = keys;
-    if (this.#snapshot !== undefined) this.#server?.update({ snapshot: this.#snapshot, keys });
+    this.update();
+  }
+
+  /** Checks all streams again. Call it when the revocations change. */
+  update(): void {
+    if (this.#snapshot !== undefined)
+      this.#server?.update({ snapshot: this.#snapshot, keys: this.#keys });
   }
 
   /** The failed successor may have replaced the socket. */

@@ -7,6 +7,7 @@ import { FairSet } from "../base/fair-set.ts";
 import { type Budget, KeyedRateLimiter } from "../base/keyed-rate-limiter.ts";
 import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
+import type { HostRevocations } from "../control/state/host-revocations.ts";
 import type { ThreadKeys } from "../control/supervisor/thread-messages.ts";
 import { webSocketKeys } from "../os/sys/websocket-keys.ts";
 import { UnixListener } from "../os/unix/unix-listener.ts";
@@ -21,6 +22,7 @@ import { JwtSvids, type JwtSvidsDeps } from "./jwt-svids.ts";
 import { denied, type MethodInput, nameOf } from "./methods.ts";
 
 export interface WorkloadApiDeps extends AttestorDeps, JwtSvidsDeps {
+  readonly revocations: Pick<HostRevocations, "isRevoked">;
   readonly timers: Timers;
   readonly log: Log;
 }
@@ -156,7 +158,7 @@ export class WorkloadApiServer {
       return denied(`Workload ${nameOf(workload)} does not set workloadApi`);
     // The server issues a certificate only within the grant, and revokes it when the grant ends.
     const svid = keys.identities.find(({ identity }) => identity === workload.identity);
-    if (svid === undefined)
+    if (svid === undefined || this.#deps.revocations.isRevoked(svid))
       return denied(`this host has no valid certificate for ${workload.identity}; check its grant`);
     const { trustDomain } = snapshot;
     return ok({ workload, svid, roots: keys.trustBundle, trustDomain, jwtSvids: this.#jwtSvids });

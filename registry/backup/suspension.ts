@@ -1,8 +1,10 @@
 // Suspends the credentials of a restored store, because any of them may have been revoked since.
 // They move out of their tables into one secret, so no authentication code can overlook the suspension.
+
 import type { SuspendedCredential } from "../../agent/api/operator/restore.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { isLoginSecret, NO_CHANGE, PROVIDER, type Provider } from "../auth/session-store.ts";
+import { JWT_KEYS_SECRET } from "../credentials/jwt-authority.ts";
 import type { SecretCipher } from "../keys/secret-cipher.ts";
 import { PENDING_RESTORE, SUSPENDED_ACCESS } from "../store/rollback.ts";
 import {
@@ -32,7 +34,10 @@ export const suspendAccess =
       putOperators: [],
       removeOperators: access.operators.map(({ name }) => name),
       removeTokens: access.tokens.map(({ secretSha256 }) => secretSha256),
-      removeSecrets: access.secrets.filter(isLoginSecret).map(({ name }) => name),
+      // The JWT-SVID key may have been replaced as compromised since the backup.
+      removeSecrets: access.secrets
+        .filter((one) => isLoginSecret(one) || one.name === JWT_KEYS_SECRET)
+        .map(({ name }) => name),
       putSecrets: [
         seal(cipher, PENDING_RESTORE, restored),
         seal(cipher, SUSPENDED_ACCESS, [...byName.values()]),

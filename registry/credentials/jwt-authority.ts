@@ -23,7 +23,7 @@ import { err, ok } from "../../agent/base/result.ts";
 import type { SecretCipher } from "../keys/secret-cipher.ts";
 import { type Store, StoreUnavailable } from "../store/store.ts";
 
-const KEYS_SECRET = "spiffe/jwt-keys";
+export const JWT_KEYS_SECRET = "spiffe/jwt-keys";
 /** Covers the last token's lifetime, and clocks that differ. */
 const RETAINED_MS = 3 * JWT_SVID_LIFETIME_MS;
 const KEYS_MAX = 8;
@@ -86,7 +86,7 @@ export class JwtAuthority {
     let key = await createKey();
     await this.#deps.changeAccess(({ secrets }) => {
       const atMs = this.#deps.clock.wallMs();
-      const stored = secrets.find(({ name }) => name === KEYS_SECRET);
+      const stored = secrets.find(({ name }) => name === JWT_KEYS_SECRET);
       const before = isCompromised || stored === undefined ? [] : this.#open(stored.sealed);
       const kept = published(before, atMs).filter(
         (one, i, all) => one.signsFromMs <= atMs || i === all.length - 1,
@@ -102,8 +102,8 @@ export class JwtAuthority {
 
   async #keys(): Promise<readonly OpenKey[]> {
     const { store } = this.#deps;
-    if ((await store.secret(KEYS_SECRET)) === undefined) await this.#storeFirstKey();
-    const sealed = (await store.secret(KEYS_SECRET))?.sealed ?? "";
+    if ((await store.secret(JWT_KEYS_SECRET)) === undefined) await this.#storeFirstKey();
+    const sealed = (await store.secret(JWT_KEYS_SECRET))?.sealed ?? "";
     if (this.#opened?.sealed !== sealed)
       this.#opened = { sealed, keys: this.#open(sealed).map(openKey) };
     return this.#opened.keys;
@@ -113,7 +113,7 @@ export class JwtAuthority {
     this.#firstKey ??= createKey();
     const key = await this.#firstKey;
     await this.#deps.changeAccess(({ secrets }) =>
-      secrets.some(({ name }) => name === KEYS_SECRET)
+      secrets.some(({ name }) => name === JWT_KEYS_SECRET)
         ? err("exists")
         : ok({ ...this.#change([key]), user: "server/spiffe", actions: [] }),
     );
@@ -122,12 +122,12 @@ export class JwtAuthority {
 
   #change(keys: readonly StoredKey[]) {
     const { cipher, clock } = this.#deps;
-    const sealed = cipher.seal(KEYS_SECRET, JSON.stringify(keys));
-    return { ...NO_CHANGE, putSecrets: [{ name: KEYS_SECRET, sealed }], atMs: clock.wallMs() };
+    const sealed = cipher.seal(JWT_KEYS_SECRET, JSON.stringify(keys));
+    return { ...NO_CHANGE, putSecrets: [{ name: JWT_KEYS_SECRET, sealed }], atMs: clock.wallMs() };
   }
 
   #open(sealed: string): readonly StoredKey[] {
-    const text = this.#deps.cipher.open(KEYS_SECRET, sealed);
+    const text = this.#deps.cipher.open(JWT_KEYS_SECRET, sealed);
     if (text !== undefined) return JSON.parse(text) as StoredKey[];
     throw new StoreUnavailable(
       "the JWT-SVID keys cannot be decrypted",

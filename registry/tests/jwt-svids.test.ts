@@ -46,3 +46,12 @@ test("a new key is published before it signs, and the old key outlives its token
   mesh.jump(900_000);
   expect(await signerAndKeys()).toEqual([keyId, [keyId]]);
 });
+
+test("a restore replaces the key, which may have been compromised after the backup", async () => {
+  const keys = async () =>
+    (await mesh.request<JwtSvidResponse>("GET", SPIFFE_PATHS.keys)).body.keys;
+  const [old] = await keys();
+  await mesh.registry.close();
+  await mesh.restart(true);
+  expect((await keys()).map(({ kid }) => kid === old?.["kid"])).toEqual([false]);
+});

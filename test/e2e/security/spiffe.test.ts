@@ -208,4 +208,13 @@ describe.skipIf(!can)("a stream", () => {
     await expectWatched("serial", async () => mesh.startAgent("a"));
     await expectWatched("key ", async () => mesh.startServer());
   });
+
+  test("ends with the grant, and with the host's membership", async () => {
+    const grant = (verb: string) => () => mesh.meshctl("grant", verb, "a", "default/client");
+    await expectWatched("PermissionDenied", grant("remove"));
+    expect(await call("jwt", "vault")).toContain("PermissionDenied");
+    await expectWatched("serial", grant("add"));
+    await expectWatched("PermissionDenied", () => mesh.meshctl("host", "remove", "a"));
+    expect(await call("x509")).toContain("PermissionDenied");
+  });
 });
