@@ -45,7 +45,11 @@ export function peerOf(socket: TLSSocket): Peer {
   if (certificate === undefined) return { is: "none" };
   if (!socket.authorized) {
     const reason = String(socket.authorizationError);
-    return reason === "CERT_HAS_EXPIRED" || reason === "CERT_NOT_YET_VALID"
+    // Deno reports UNABLE_TO_VERIFY_LEAF_SIGNATURE for such a certificate.
+    const isOutOfDate =
+      Date.parse(certificate.validTo) <= Date.now() ||
+      Date.now() < Date.parse(certificate.validFrom);
+    return isOutOfDate || reason === "CERT_HAS_EXPIRED" || reason === "CERT_NOT_YET_VALID"
       ? { is: "expired", chain: chainOf(socket) }
       : { is: "refused", reason, chain: chainOf(socket) };
   }
