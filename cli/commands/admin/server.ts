@@ -3,11 +3,11 @@ import { type Command, Option } from "commander";
 import type { AddCommand } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
 import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
-import { addServerBackup, addServerBackupKey } from "./server-backup.ts";
+import { addServerBackup, addServerBackupKey } from "../backup/server-backup.ts";
+import { addServerRestore } from "../backup/server-restore.ts";
+import { addServerConfirm, addServerReview } from "../backup/server-review.ts";
 import { addServerInstall } from "./server-install.ts";
 import { addServerMigrate } from "./server-migrate.ts";
-import { addServerRestore } from "./server-restore.ts";
-import { addServerConfirm, addServerReview } from "./server-review.ts";
 import { addServerRotateSecret } from "./server-rotate-secret.ts";
 
 export const addServer: AddCommand = (program, cli) => {
