@@ -30,7 +30,8 @@ export function planHosts(evidence: Evidence, state: MeshState): HostPlan {
   const actions = findings.map(({ subject, found }) => `recover ${subject}: ${found}`);
   for (const { host, account, reason, atMs, returnedBy } of state.revocations ?? []) {
     const found = `${account ?? "membership"} revoked (${reason}) at ${new Date(atMs).toISOString()}`;
-    if (returnedBy !== undefined)
+    // An epoch is its start in Unix seconds. An older entry belongs to an earlier restore.
+    if (returnedBy !== undefined && atMs >= evidence.restored.epoch * 1_000)
       findings.push({ subject: `host ${host}`, found, effect: "it stays revoked" });
   }
   return { findings, change: { putHosts, actions } };
