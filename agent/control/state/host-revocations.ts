@@ -1,5 +1,5 @@
 // This host's revocation list. It merges entries from servers and peers, has them enforced, and
-// stores them. Each hour of expiry has its own file, so a new entry rewrites only a few others.
+// stores them. Each day of expiry has its own file, so a new entry rewrites only part of the list.
 import {
   areLines,
   HOUR_MS,
@@ -32,7 +32,7 @@ export class HostRevocations {
   readonly #deps: Deps;
   /** The lines of the server's unfinished transfer. */
   readonly #received = new Set<string>();
-  /** The checksum of each hour's file. */
+  /** The summary of the files. */
   #stored = new Map<number, number>();
   #enforced = Promise.resolve();
 
@@ -102,14 +102,15 @@ export class HostRevocations {
   #apply(): void {
     const [{ list }, { files, log }] = [this, this.#deps];
     const [before, now] = [this.#stored, new Map(list.summary)];
-    const changed = Map.groupBy(list.after(0, [...before]), ({ expiresHour }) => expiresHour);
-    const expired = [...before.keys()].filter((hour) => !now.has(hour));
-    if (changed.size + expired.length === 0) return;
+    const changed = [...before.keys(), ...now.keys()].filter((hour) => before.get(hour) !== now.get(hour));
+    if (changed.length === 0) return;
     this.#stored = now;
     this.#enforced = this.#deps.enforce([...list.ids]);
     log.info("revocation list changed", { entries: list.ids.size });
-    for (const [hour, entries] of changed)
-      void files.store(`${DIRECTORY}/${hour}`, entries.map(({ line }) => `${line}\n`).join(""));
-    for (const hour of expired) void files.store(`${DIRECTORY}/${hour}`, undefined);
+    const byFile = Map.groupBy(list.after(0), ({ expiresHour }) => fileOf(expiresHour));
+    for (const file of new Set(changed.map(fileOf)))
+      void files.store(file, byFile.get(file)?.map(({ line }) => `${line}\n`).join(""));
   }
 }
+
+const fileOf = (expiresHour: number): string => `${DIRECTORY}/${Math.floor(expiresHour / 24)}`;

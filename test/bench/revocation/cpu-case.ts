@@ -2,21 +2,25 @@
 // The client uses HBONE, so that it can choose when to make a handshake.
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { connect as connectHttp2 } from "node:http2";
 import { connect, createSecureContext } from "node:tls";
 import { BACKEND } from "../../e2e/support/ports.ts";
 import type { Programs, RealHost } from "../control/real-host.ts";
 import { cpuMicros } from "../cpu.ts";
-import { startWebMesh } from "./web-mesh.ts";
+import { startWebMesh, until } from "./web-mesh.ts";
 
 const [WARM_UP_TURNS, TURNS] = [5, 25];
-const PER_TURN = { handshake: 50, request: 1_000 };
+const PER_TURN = { handshake: 20, request: 500 };
+/** With an empty SETTINGS frame (RFC 9113 3.4). */
+const PREFACE = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 async function startSubject(programs: Programs, entries: number) {
   const { name, machine, pid } = (await startWebMesh(programs, 1, entries)).hosts[0] as RealHost;
+  const file = `${programs.directory}/${name}/identities/default@web.json`;
+  await until("the certificate is stored", () => existsSync(file));
   const own = JSON.parse(
-    readFileSync(`${programs.directory}/${name}/identities/default@web.json`, "utf8"),
+    readFileSync(file, "utf8"),
   );
   const secureContext = createSecureContext({ key: own.keyPem, cert: own.certificates.join("") });
   const dial = () =>
@@ -34,6 +38,7 @@ async function startSubject(programs: Programs, entries: number) {
   const work = {
     async handshake() {
       const socket = dial();
+      socket.write(PREFACE);
       await once(socket, "data"); // the agent's SETTINGS
       socket.destroy();
     },
@@ -42,11 +47,15 @@ async function startSubject(programs: Programs, entries: number) {
       assert.match(String(await once(tunnel, "data")), /^HTTP\/1.1 200/);
     },
   };
-  return async (kind: keyof typeof work): Promise<number> => {
-    const before = cpuMicros([pid]);
-    for (let i = 0; i < PER_TURN[kind]; i++) await work[kind]();
-    return (cpuMicros([pid]) - before) / PER_TURN[kind];
-  };
+  return { ...work, pid };
+}
+type Subject = Awaited<ReturnType<typeof startSubject>>;
+
+/** Alternates after each operation, so that other load affects both agents alike. */
+async function microsOfTurn(subjects: readonly Subject[], kind: keyof typeof PER_TURN) {
+  const before = subjects.map(({ pid }) => cpuMicros([pid]));
+  for (let i = 0; i < PER_TURN[kind]; i++) for (const one of i % 2 ? subjects : subjects.toReversed()) await one[kind]();
+  return subjects.map(({ pid }, i) => (cpuMicros([pid]) - (before[i] ?? 0)) / PER_TURN[kind]);
 }
 
 const quantile = (values: readonly number[], part: number): string =>
@@ -57,7 +66,7 @@ export async function measureCpu(programs: Programs): Promise<void> {
   for (const kind of ["request", "handshake"] as const) {
     const [bases, ratios]: [number[], number[]] = [[], []];
     for (let turn = -WARM_UP_TURNS; turn < TURNS; turn++) {
-      const [base, listed] = [await none(kind), await full(kind)];
+      const [base = 0, listed = 0] = await microsOfTurn([none, full], kind);
       if (turn < 0) continue;
       bases.push(base);
       ratios.push(listed / base);
