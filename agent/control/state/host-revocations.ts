@@ -102,14 +102,22 @@ export class HostRevocations {
   #apply(): void {
     const [{ list }, { files, log }] = [this, this.#deps];
     const [before, now] = [this.#stored, new Map(list.summary)];
-    const changed = [...before.keys(), ...now.keys()].filter((hour) => before.get(hour) !== now.get(hour));
+    const changed = [...before.keys(), ...now.keys()].filter(
+      (hour) => before.get(hour) !== now.get(hour),
+    );
     if (changed.length === 0) return;
     this.#stored = now;
     this.#enforced = this.#deps.enforce([...list.ids]);
     log.info("revocation list changed", { entries: list.ids.size });
     const byFile = Map.groupBy(list.after(0), ({ expiresHour }) => fileOf(expiresHour));
     for (const file of new Set(changed.map(fileOf)))
-      void files.store(file, byFile.get(file)?.map(({ line }) => `${line}\n`).join(""));
+      void files.store(
+        file,
+        byFile
+          .get(file)
+          ?.map(({ line }) => `${line}\n`)
+          .join(""),
+      );
   }
 }
 

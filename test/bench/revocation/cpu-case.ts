@@ -19,9 +19,7 @@ async function startSubject(programs: Programs, entries: number) {
   const { name, machine, pid } = (await startWebMesh(programs, 1, entries)).hosts[0] as RealHost;
   const file = `${programs.directory}/${name}/identities/default@web.json`;
   await until("the certificate is stored", () => existsSync(file));
-  const own = JSON.parse(
-    readFileSync(file, "utf8"),
-  );
+  const own = JSON.parse(readFileSync(file, "utf8"));
   const secureContext = createSecureContext({ key: own.keyPem, cert: own.certificates.join("") });
   const dial = () =>
     connect({
@@ -54,7 +52,8 @@ type Subject = Awaited<ReturnType<typeof startSubject>>;
 /** Alternates after each operation, so that other load affects both agents alike. */
 async function microsOfTurn(subjects: readonly Subject[], kind: keyof typeof PER_TURN) {
   const before = subjects.map(({ pid }) => cpuMicros([pid]));
-  for (let i = 0; i < PER_TURN[kind]; i++) for (const one of i % 2 ? subjects : subjects.toReversed()) await one[kind]();
+  for (let i = 0; i < PER_TURN[kind]; i++)
+    for (const one of i % 2 ? subjects : subjects.toReversed()) await one[kind]();
   return subjects.map(({ pid }, i) => (cpuMicros([pid]) - (before[i] ?? 0)) / PER_TURN[kind]);
 }
 
