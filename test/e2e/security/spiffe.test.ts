@@ -62,6 +62,8 @@ beforeAll(async () => {
   await mesh.meshctl("grant", "add", "a", "default/other");
   await declare("client", `uid: ${UID.client}`);
   await untilServed();
+  // On a busy machine, the first RSA key can take longer than one request may.
+  await eventually("the server has a key", async () => (await call("jwt", "a")).startsWith("ey"));
   mesh.hosts.spawn("a", command("watch"), { uid: UID.client, log: "watch" });
 });
 afterAll(async () => {
