@@ -45,6 +45,7 @@ test("a new key is published before it signs, and the old key outlives its token
   expect(await signerAndKeys()).toEqual([keyId, [keyId, old]]);
   mesh.jump(900_000);
   expect(await signerAndKeys()).toEqual([keyId, [keyId]]);
+  mesh.jump(-4_800_000);
 });
 
 test("a restore replaces the key, which may have been compromised after the backup", async () => {
