@@ -26,8 +26,8 @@
   ansible.builtin.systemd:
     name: ironmesh-backup.timer
     enabled: true
-    state: "{{ 'restarted' if mesh_server_backup_units is changed else 'started' }}"
-    daemon_reload: "{{ mesh_server_backup_units is changed }}"
+    state: "{{ 'restarted' if mesh_server_backup_units.changed else 'started' }}"
+    daemon_reload: "{{ mesh_server_backup_units.changed }}"
   when: not ansible_check_mode
 
 # A wrong key then fails this run, instead of the first scheduled backup.
