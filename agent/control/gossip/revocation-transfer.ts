@@ -3,6 +3,7 @@
 // The client signs its request with its host certificate, and the response is encrypted for a key in
 // that request. A revoked host therefore gets nothing, whichever gossip keys it has. The responder
 // needs no trust, because a server has signed everything that it sends.
+import { createECDH, createHash } from "node:crypto";
 import nacl from "tweetnacl";
 import { hostIdentity } from "../../api/schema/spiffe.ts";
 import { areKeysNewer, keysStatement } from "../../api/session/gossip.ts";
@@ -39,12 +40,19 @@ export interface TransferDeps {
 /** The next transfer continues a longer list. */
 const PAGES_MAX = 40;
 const PAGE_BYTES_MAX = 524_288;
-const KEY_BYTES = nacl.box.publicKeyLength;
+/** An uncompressed P-256 point. */
+const KEY_BYTES = 65;
 /** Each response has its own key pair, so the nonce can be constant. */
-const NONCE = new Uint8Array(nacl.box.nonceLength);
+const NONCE = new Uint8Array(nacl.secretbox.nonceLength);
 
-const newKeyPair = () =>
-  nacl.box.keyPair.fromSecretKey(crypto.getRandomValues(new Uint8Array(KEY_BYTES)));
+/** Native ECDH, because tweetnacl's key agreement is slow before the JIT has compiled it. */
+function newKeyPair() {
+  const ecdh = createECDH("prime256v1");
+  const sharedKey = (theirs: Uint8Array): Uint8Array =>
+    createHash("sha256").update(ecdh.computeSecret(theirs)).digest();
+  return { publicKey: ecdh.generateKeys(), sharedKey };
+}
+
 const statementFor = (query: string): string => `revocation-transfer ${query}`;
 const fieldsOf = (bytes: Uint8Array): Record<string, unknown> =>
   JSON.parse(Buffer.from(bytes).toString());
@@ -64,12 +72,8 @@ export async function pullFrom(
     const signature = await signText(key, statementFor(query));
     const sealed = await request(Buffer.from(JSON.stringify({ certificates, query, signature })));
     if (sealed === undefined || sealed.length > PAGE_BYTES_MAX) throw new Error("no response");
-    const opened = nacl.box.open(
-      sealed.subarray(KEY_BYTES),
-      NONCE,
-      sealed.subarray(0, KEY_BYTES),
-      pair.secretKey,
-    );
+    const shared = pair.sharedKey(sealed.subarray(0, KEY_BYTES));
+    const opened = nacl.secretbox.open(sealed.subarray(KEY_BYTES), NONCE, shared);
     const { lines, next, keys, proof } =
       opened === null ? ({} as Record<string, unknown>) : fieldsOf(opened);
     if (!areLines(lines) || !deps.revocations.merge(lines)) throw new Error("forged response");
@@ -119,6 +123,6 @@ export async function respondTo(
   const rest = page.length < due.length ? { next: page.at(-1)?.sequence } : { keys, proof };
   const body = Buffer.from(JSON.stringify({ lines: page.map(({ line }) => line), ...rest }));
   const pair = newKeyPair();
-  const box = nacl.box(body, NONCE, Buffer.from(String(publicKey), "base64"), pair.secretKey);
+  const box = nacl.secretbox(body, NONCE, pair.sharedKey(Buffer.from(String(publicKey), "base64")));
   return Buffer.concat([pair.publicKey, box]);
 }

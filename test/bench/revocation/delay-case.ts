@@ -77,13 +77,15 @@ export async function measureDelay(
   const sum = (field: keyof Outcome): number => outcomes.reduce((all, one) => all + one[field], 0);
   const downs = targets
     .flatMap(({ troubles }) => troubles)
-    .filter((line) => line.includes("host is down") && !line.includes(stolen.name));
+    .filter((line) => line.includes("host is down") && !line.includes(stolen.name))
+    .map((line) => Math.floor((Date.parse(JSON.parse(line).time) - startMs) / 1_000))
+    .filter((second) => second >= 0);
   console.log(`${agents} agents, ${entries} earlier entries, a request every ${GAP_MS} ms to each
 last accepted request, hosts with a server: ${Math.max(...delays.slice(isolated.length))} ms
 last accepted request, hosts without a server: ${delays.slice(0, isolated.length).join(", ")} ms
 hosts that confirmed: ${report.confirmed.length} of ${targets.length}
 old gossip key removed everywhere: ${rotatedMs} ms
-other hosts marked down: ${downs.length}
+seconds in which another host was marked down: ${[...new Set(downs)].join(", ") || "none"}
 requests of a host with the same account: ${sum("served")} served, ${sum("failed")} failed`);
   assert.equal(sum("failed"), 0);
 }
