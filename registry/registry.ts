@@ -24,7 +24,7 @@ import { ExportSwitch } from "./audit/export-switch.ts";
 import { SignedLogs } from "./audit/signed-logs.ts";
 import { Logins } from "./auth/logins.ts";
 import { SessionStore } from "./auth/session-store.ts";
-import { type BackupConfig, backupRoutes } from "./backup/routes.ts";
+import type { BackupConfig } from "./backup/routes.ts";
 import { suspendAccess } from "./backup/suspension.ts";
 import { CaFiles } from "./ca/ca-files.ts";
 import { Issuer, LEAF_LIFETIME_MS, type ServerCredentials } from "./ca/issuer.ts";
@@ -37,12 +37,14 @@ import { startCatalogSync } from "./controllers/catalog-sync.ts";
 import { DuplicateSessions } from "./controllers/duplicate-sessions.ts";
 import { HostAddresses } from "./controllers/host-addresses.ts";
 import { JoinBatches } from "./controllers/join-batches.ts";
-import { RevocationController } from "./controllers/revocation-controller.ts";
+import {
+  REVOCATION_KEY_SECRET,
+  RevocationController,
+} from "./controllers/revocation-controller.ts";
 import { RolloutController } from "./controllers/rollout-controller.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
 import { JWT_KEYS_SECRET, JwtAuthority } from "./credentials/jwt-authority.ts";
-import { rotationShareOf } from "./credentials/rotation/progress.ts";
 import { RootRotation } from "./credentials/rotation/root-rotation.ts";
 import { SharedRoots } from "./credentials/rotation/shared-roots.ts";
 import { ServerSigner, startCertificateRenewal } from "./credentials/server-certificate.ts";
@@ -50,13 +52,9 @@ import { SecretCodec } from "./credentials/stored-secrets.ts";
 import type { VaultCaConfig } from "./credentials/vault/vault-pki.ts";
 import { VaultRenewal } from "./credentials/vault/vault-renewal.ts";
 import { isLive, LiveFeed } from "./dashboard/live.ts";
-import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
-import { dashboardRoutes } from "./dashboard/routes.ts";
 import { OperatorSessions } from "./dashboard/sessions.ts";
-import { viewRoutes } from "./dashboard/view-routes.ts";
 import { AgentReports } from "./dashboard/views/agent-reports.ts";
 import { ChangeIndex } from "./dashboard/views/change-index.ts";
-import { hostShareOf, hostsQuery } from "./dashboard/views/host-share.ts";
 import { DenialCollector } from "./diagnose/denials.ts";
 import { Recordings } from "./diagnose/recordings.ts";
 import { RETURN_GRACE_DEFAULT_MS } from "./http/expired-renewal.ts";
@@ -64,15 +62,12 @@ import { createLocalAccess, ensureTokenFile } from "./http/first-operator.ts";
 import { Limits } from "./http/limits.ts";
 import { Listener, type TlsCredentials } from "./http/listener.ts";
 import { Observations } from "./http/observations.ts";
-import { minuteQuery, shareRoutes, topic } from "./http/peers.ts";
-import { confirmationsQuery } from "./http/revocation/routes.ts";
-import { createApp, READY_PATH, routesOf } from "./http/routes/app.ts";
+import { READY_PATH, routesOf } from "./http/routes/app.ts";
 import { graphNow } from "./http/routes/graph.ts";
 import { ServerNames, urlOf } from "./http/server-names.ts";
 import { Sessions } from "./http/sessions.ts";
 import { type MeshKeys, openMeshKeys } from "./keys/mesh-secret.ts";
 import { SecretCipher } from "./keys/secret-cipher.ts";
-import { metricsRoutes } from "./metrics/routes.ts";
 import { ServerMeter } from "./metrics/server-meter.ts";
 import { EMPTY_MESH_INDEX } from "./model/mesh-index.ts";
 import { Announcer } from "./peers/announcer.ts";
@@ -81,14 +76,9 @@ import { ServerPresence } from "./peers/server-presence.ts";
 import type { AdmissionRequest } from "./plugins/admission.ts";
 import { ModuleLibrary, STORED_BYTES_MAX } from "./plugins/module-library.ts";
 import { Hub } from "./push/hub.ts";
-import {
-  capabilitiesShareOf,
-  liveQuery,
-  MeshSessions,
-  statusesQuery,
-  statusesShareOf,
-} from "./push/mesh-sessions.ts";
-import { Quotas, usageQuery } from "./quota/quotas.ts";
+import { MeshSessions } from "./push/mesh-sessions.ts";
+import { Quotas } from "./quota/quotas.ts";
+import { createRoutes } from "./routes.ts";
 import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
 import type { ConsulAccess } from "./store/open-consul.ts";
@@ -99,7 +89,6 @@ import { EdgeHistory } from "./traffic/edge-history.ts";
 import { MeshTraffic } from "./traffic/mesh-traffic.ts";
 import { readSeries, writeSeries } from "./traffic/series-file.ts";
 import { TrafficSeries } from "./traffic/traffic-series.ts";
-import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
 
 export interface RegistryConfig extends BackupConfig {
   /** The directory of file sinks for audit records. Default: `log` in the state directory. */
@@ -254,31 +243,19 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const catalog = new EmbeddedCatalog();
     let addresses: HostAddresses | undefined;
     let catalogLink: ConsulCatalogLink | undefined;
-    const sessionFacts = {
+    const meshSessions: MeshSessions = new MeshSessions({
       hub,
       members: () => gossip?.members ?? [],
       flappingAddress: (host: string) => addresses?.flappingAddress(host),
-    };
-    const meshSessions: MeshSessions = new MeshSessions({
-      ...sessionFacts,
       others,
       seenByOthers: async () => {
         const isListed = presence.others.length > 0 && presence.storeFailure === undefined;
         return (isListed ? await catalogLink?.seenByOthers() : undefined) ?? new Set();
       },
     });
-    const auditLogs = new SignedLogs(config, {
-      store,
-      cipher,
-      clock,
-      changeAccess: (compute) => mesh.changeAccess(compute),
-    });
-    const jwtAuthority = new JwtAuthority({
-      store,
-      cipher,
-      clock,
-      changeAccess: (compute) => mesh.changeAccess(compute),
-    });
+    const changeAccess: Store["changeAccess"] = (compute) => mesh.changeAccess(compute);
+    const auditLogs = new SignedLogs(config, { store, cipher, clock, changeAccess });
+    const jwtAuthority = new JwtAuthority({ store, cipher, clock, changeAccess });
     const auditExport = new ExportSwitch(
       { logDir: config.logDir ?? join(config.stateDir, "log") },
       { ...deps, logs: auditLogs, files: stateFiles, credentials: () => signer.credentials },
@@ -320,12 +297,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         changeHosts: (user, compute) => mesh.changeHosts(user, compute),
       },
     );
-    const userSessions = new SessionStore({
-      store,
-      cipher,
-      clock,
-      changeAccess: (compute) => mesh.changeAccess(compute),
-    });
+    const userSessions = new SessionStore({ store, cipher, clock, changeAccess });
     const logins = new Logins({ sessions: userSessions, cipher, clock, log });
     const operators = new OperatorSessions({ store, userSessions, clock });
     const limits = new Limits(clock);
@@ -344,7 +316,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       store,
       secretCodec: secrets,
       order: orderCertificate,
-      changeAccess: (compute) => mesh.changeAccess(compute),
+      changeAccess,
       hosts: async () => (await meshSessions.statuses(await store.state())).hosts,
       random: new SeededRandom(randomBytes(4).readInt32LE()),
     });
@@ -375,15 +347,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       ownUrls: () => names.urls(port),
     });
     const rotation = new RootRotation(
-      { signingSecrets: ["revocation/signing-key", JWT_KEYS_SECRET] },
-      {
-        ...deps,
-        roots,
-        issuer,
-        hub,
-        others,
-        changeAccess: (compute) => mesh.changeAccess(compute),
-      },
+      { signingSecrets: [REVOCATION_KEY_SECRET, JWT_KEYS_SECRET] },
+      { ...deps, roots, issuer, hub, others, changeAccess },
     );
     const localAccess = createLocalAccess(stateFiles);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
@@ -400,20 +365,20 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       },
       request: async (address, text) => gossip?.announce(address, text),
     });
-    const app = createApp({
-      backupRoutes: backupRoutes(config, {
-        store,
-        mesh,
-        hub,
-        cipher,
-        announcer,
-        revocations,
-        clock,
-        issuer,
-        receipts,
-        hostAddresses,
-        localSha256: localAccess.sha256,
-      }),
+    const reports = new AgentReports({ hub, clock, timers });
+    const app = createRoutes(config, {
+      announcer,
+      receipts,
+      series,
+      recordings,
+      reports,
+      meter,
+      sessions: operators,
+      changes: new ChangeIndex(store),
+      refusals: new DenialCollector(hub, clock),
+      seenByOthers: async () => (await catalogLink?.seenByOthers()) ?? [],
+      serverCertificate: () => ({ name: names.urls(port)[0] ?? "", notAfterMs: signer.notAfterMs }),
+      isReady: () => presence.storeFailure === undefined,
       store,
       mesh,
       hub,
@@ -465,95 +430,6 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       localSha256: localAccess.sha256,
       accessEnded: () => live.recheckSessions(),
     });
-    const changes = new ChangeIndex(store);
-    app.route(
-      "/",
-      dashboardRoutes({
-        store,
-        mesh,
-        hub,
-        clock,
-        log,
-        userSessions,
-        logins,
-        limits,
-        series,
-        traffic,
-        changes,
-        sessions: operators,
-        ...adoption,
-      }),
-    );
-    const reports = new AgentReports({ hub, clock, timers });
-    app.route(
-      "/",
-      viewRoutes({
-        quotas,
-        limits,
-        store,
-        mesh,
-        hub,
-        traffic,
-        others,
-        issuer,
-        secrets,
-        cipher,
-        reports,
-        clock,
-        changes,
-        sessions: operators,
-        members: () => gossip?.members ?? [],
-        flappingAddress: (host) => addresses?.flappingAddress(host),
-        seenByOthers: async () => (await catalogLink?.seenByOthers()) ?? [],
-        serverCertificate: () => ({
-          name: names.urls(port)[0] ?? "",
-          notAfterMs: signer.notAfterMs,
-        }),
-      }),
-    );
-    const refusals = new DenialCollector(hub, clock);
-    const recorder = {
-      hub,
-      mesh,
-      recordings,
-      refusals,
-      others,
-      limits,
-      clock,
-      timers,
-      sessions: operators,
-    };
-    app.route("/dashboard", recorderRoutes(recorder));
-    app.route(
-      "/",
-      metricsRoutes({
-        store,
-        hub,
-        issuer,
-        meter,
-        secrets,
-        version,
-        clock,
-        log,
-        userSessions,
-        limits,
-        localSha256: localAccess.sha256,
-        isReady: () => presence.storeFailure === undefined,
-      }),
-    );
-    const topics = {
-      ...recorderTopics(recorder),
-      hosts: topic(hostsQuery, ({ only }) => hostShareOf({ ...sessionFacts, reports }, only)),
-      statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, sessionFacts)),
-      revocations: topic(confirmationsQuery, (position) => revocations.confirmationsAt(position)),
-      session: topic(liveQuery, ({ host }) => meshSessions.liveHere(host)),
-      rotation: async () => rotationShareOf(roots.record, hub),
-      capabilities: async () => capabilitiesShareOf(hub),
-      traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
-      quotas: topic(usageQuery, (query) => quotas.usageHere(query)),
-      minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
-    };
-    app.route("/", shareRoutes({ trustDomain: config.trustDomain, ownId }, topics));
     const sessions = new Sessions(config, { hub, quotas, store, clock, timers, log, limits });
     const credentials = await issuer.issueServer(names.certify());
     await certificateLog.record("server", [credentials]);

@@ -1,0 +1,52 @@
+import { type BackupConfig, backupRoutes } from "./backup/routes.ts";
+import { rotationShareOf } from "./credentials/rotation/progress.ts";
+import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
+import { dashboardRoutes } from "./dashboard/routes.ts";
+import { viewRoutes } from "./dashboard/view-routes.ts";
+import { hostShareOf, hostsQuery } from "./dashboard/views/host-share.ts";
+import { minuteQuery, shareRoutes, topic } from "./http/peers.ts";
+import { confirmationsQuery } from "./http/revocation/routes.ts";
+import { createApp } from "./http/routes/app.ts";
+import { metricsRoutes } from "./metrics/routes.ts";
+import {
+  capabilitiesShareOf,
+  liveQuery,
+  statusesQuery,
+  statusesShareOf,
+} from "./push/mesh-sessions.ts";
+import { usageQuery } from "./quota/quotas.ts";
+import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
+
+type RoutesDeps = Omit<Parameters<typeof createApp>[0], "backupRoutes"> &
+  Parameters<typeof backupRoutes>[1] &
+  Parameters<typeof dashboardRoutes>[0] &
+  Parameters<typeof viewRoutes>[0] &
+  Parameters<typeof recorderRoutes>[0] &
+  Parameters<typeof metricsRoutes>[0];
+
+export function createRoutes(config: BackupConfig, deps: RoutesDeps) {
+  const server = { trustDomain: deps.issuer.trustDomain, ownId: deps.ownId };
+  return createApp({ ...deps, backupRoutes: backupRoutes(config, deps) })
+    .route("/", dashboardRoutes(deps))
+    .route("/", viewRoutes(deps))
+    .route("/dashboard", recorderRoutes(deps))
+    .route("/", metricsRoutes(deps))
+    .route("/", shareRoutes(server, topicsOf(deps)));
+}
+
+/** The queries that this server answers for the others. */
+function topicsOf(deps: RoutesDeps) {
+  const { revocations, meshSessions, roots, hub, edges, quotas, traffic } = deps;
+  return {
+    ...recorderTopics(deps),
+    hosts: topic(hostsQuery, ({ only }) => hostShareOf(deps, only)),
+    statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, deps)),
+    revocations: topic(confirmationsQuery, (position) => revocations.confirmationsAt(position)),
+    session: topic(liveQuery, ({ host }) => meshSessions.liveHere(host)),
+    rotation: async () => rotationShareOf(roots.record, hub),
+    capabilities: async () => capabilitiesShareOf(hub),
+    traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
+    quotas: topic(usageQuery, (query) => quotas.usageHere(query)),
+    minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
+  };
+}
