@@ -162,16 +162,19 @@ export const addServerOptions = (command: Command): Command =>
       "--consul-ca-file <file>",
       "file with the PEM CA certificates that verify Consul's HTTPS certificate",
     )
-    .option("--vault-address <url>", "URL of the Vault that signs and renews the intermediate CA")
+    .option(
+      "--vault-address <url>",
+      "address of the Vault that signs and renews the intermediate CA",
+    )
     .option(
       "--vault-ca-file <file>",
       "file with the PEM CA certificates that verify Vault's HTTPS certificate (default: the system's)",
     )
-    .option("--vault-namespace <path>", "Vault Enterprise namespace")
+    .option("--vault-namespace <path>", "namespace in Vault Enterprise")
     .option("--vault-pki-mount <path>", "mount of Vault's PKI secrets engine (default: pki)")
     .option("--vault-ttl <duration>", "lifetime to request for the intermediate CA (default: 720h)")
     .option("--vault-token-file <file>", "file with a Vault token")
-    .option("--vault-role-id <id>", "AppRole role ID, instead of a token")
+    .option("--vault-role-id <id>", "role ID for AppRole, instead of a token")
     .option("--vault-secret-id-file <file>", "file with the AppRole secret ID")
     .option("--vault-approle-mount <path>", "mount of the AppRole auth method (default: approle)")
     .option(

@@ -18,7 +18,7 @@ import { examples } from "../../help/help.ts";
 export const addSpiffe: AddCommand = (program, cli) => {
   const spiffe = program
     .command("spiffe")
-    .summary("publish and rotate the keys for external verifiers")
+    .summary("manage the keys for external verifiers")
     .description(
       "Publishes and rotates the keys with which Vault, clouds and SPIFFE libraries verify the mesh's identities.",
     );
@@ -28,7 +28,7 @@ export const addSpiffe: AddCommand = (program, cli) => {
 const addExport: AddCommand = (spiffe, cli) => {
   const command = spiffe
     .command("export")
-    .summary("write the public documents for a web server")
+    .summary("create the public documents for a web server")
     .description(
       "Writes the OpenID discovery document, its keys and the SPIFFE bundle. Serve the directory at the MeshConfig's `jwtIssuer`. The files contain no secret.",
     )
