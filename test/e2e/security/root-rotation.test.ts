@@ -12,9 +12,10 @@ import { peerWorkload } from "../support/peer-servers.ts";
 import { BACKEND, DATAGRAMS, PEERS, UID } from "../support/ports.ts";
 import { HELD_STREAMS, StreamHolder } from "../support/stream-holder.ts";
 import { ON_CONSUL, startConsul, startSecondServer } from "../support/two-servers.ts";
+import { execFileSync } from "node:child_process";
 
 const can = await canRun("a root rotation");
-/** Deno has no encrypted UDP, and no upgrade in place. */
+/** Deno has no encrypted UDP, and no upgrade in place. It runs `meshctl ca` as the server's user. */
 const isDeno = process.env["IRONMESH_TEST_RUNTIME"] === "deno";
 let mesh: Mesh;
 let holders = 0;
@@ -122,7 +123,7 @@ const read = (state: string, path: string) =>
   readFileSync(`${mesh.stateOf(state)}/${path}`, "utf8");
 const rootsOf = (host: string): string[] => JSON.parse(read(`agent-${host}`, "trust.json")).roots;
 const rotate = (...words: string[]) =>
-  mesh.operate("ca", "rotate", ...words, "--state-dir", mesh.stateOf("server"));
+  mesh.hosts.run("c", [mesh.executable ?? "", "ca", "rotate", ...words, "--state-dir", mesh.stateOf("server")], { uid: isDeno ? UID.server : 0 }, 170_000);
 const restart = () => mesh.kill("server").then(() => void mesh.startServer());
 
 /** Runs the command, and each action as soon as a server has entered its phase. */
@@ -181,6 +182,7 @@ describe.skipIf(!can)("on SQLite", () => {
   test("a rotation to the operator's CA fails no request, with the server killed in each phase", async () => {
     const { directory } = mesh.hosts;
     const cacerts = opensslCa(directory, opensslCa(directory, undefined, { key: "RSA" }));
+    execFileSync("chown", ["-R", `${UID.server}`, cacerts]);
     const oldKey = mesh.clientKey();
     const renew = async () => {
       await restart();
