@@ -346,9 +346,17 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       others,
       ownUrls: () => names.urls(port),
     });
-    const rotation = new RootRotation(
+    const rotation: RootRotation = new RootRotation(
       { signingSecrets: [REVOCATION_KEY_SECRET, JWT_KEYS_SECRET] },
-      { ...deps, roots, issuer, hub, others, changeAccess },
+      {
+        ...deps,
+        roots,
+        issuer,
+        hub,
+        others,
+        untilSwitched: () => renewal.idle().then(() => stateFiles.flush()),
+        changeAccess,
+      },
     );
     const localAccess = createLocalAccess(stateFiles);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";

@@ -56,7 +56,7 @@ export function startCertificateRenewal(
   first: ServerCredentials,
   { clock, timers, log }: RenewalDeps,
   adopt: (renewed: ServerCredentials) => Promise<void>,
-): Timer {
+): Timer & Pick<Serial, "idle"> {
   let current = first;
   let hasFailed = false;
   let isCancelled = false;
@@ -109,6 +109,7 @@ export function startCertificateRenewal(
   let timer = schedule();
   issuer.onTrustChange(() => checks.enqueue(check));
   return {
+    idle: () => checks.idle(),
     cancel() {
       isCancelled = true;
       timer.cancel();

@@ -250,7 +250,9 @@ export class Hub {
   }
 
   publishTrust(update: TrustUpdate): void {
+    const isRootRemoved = this.#trust?.roots.some((root) => !update.roots.includes(root));
     this.#trust = update;
+    if (isRootRemoved) return; // The listener has closed all sessions.
     for (const session of this.#sessions.values()) session.offerTrust(update);
   }
 

@@ -3,6 +3,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { renameSync, writeFileSync } from "node:fs";
 import { ROTATION_PATH } from "../../../agent/api/operator/rotation.ts";
+import { SPIFFE_PATHS } from "../../../agent/api/security/svid.ts";
 import type { SelfResponse } from "../../../agent/api/session/session.ts";
 import { joinKeyText } from "../../../agent/api/session/trust.ts";
 import { BACKDATE_MS } from "../../../agent/base/clock.ts";
@@ -168,6 +169,23 @@ test("after --compromised, only the join key renews a certificate of the old roo
   expect((await mesh.run("status")).err).toMatch(/compromised root.*meshctl login/s);
   expect(await mesh.login()).toMatchObject(OK);
   expect((await mesh.run("token", "list")).out).not.toContain("late");
+});
+
+test("--compromised replaces the JWT-SVID key, and a removed host stays out", async () => {
+  const keyIds = async () => {
+    const { body } = await apiRequest<{ keys: { kid?: string }[] }>(
+      mesh.registry,
+      "GET",
+      SPIFFE_PATHS.bundle,
+    );
+    return body.keys.flatMap(({ kid }) => kid ?? []);
+  };
+  await mesh.join("a");
+  const [before, removed] = [await keyIds(), await forge("a")];
+  expect(await mesh.run("host", "remove", "a")).toMatchObject(OK);
+  await rotate("--compromised");
+  expect((await keyIds()).map((id) => before.includes(id))).toEqual([false]);
+  expect(await removed.renew(mesh.read("a/identities/join-key.pem"))).toBe(401);
 });
 
 test("a paused rotation waits for --resume, and an admin's token cannot steer it", async () => {

@@ -39,6 +39,8 @@ interface RotationDeps extends Pick<Store, "changeAccess"> {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
+  /** Resolves once this server has followed the issuer with its own certificate and files. */
+  untilSwitched(): Promise<unknown>;
 }
 
 export class RootRotation {
@@ -191,6 +193,7 @@ export class RootRotation {
     );
     if (changed.ok) log.info("the mesh's roots changed", { action });
     await this.#load();
+    await this.#deps.untilSwitched();
     this.#failure = undefined;
     return changed.ok;
   }

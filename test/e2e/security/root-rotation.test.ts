@@ -1,6 +1,7 @@
 // Tests `meshctl ca rotate` with real agents under load. Certificates last a day, so only the
 // rotation renews them. The tests of each mesh build on each other.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
 import { endsAtRoot } from "../../../agent/pki/trust-bundle.ts";
@@ -12,7 +13,6 @@ import { peerWorkload } from "../support/peer-servers.ts";
 import { BACKEND, DATAGRAMS, PEERS, UID } from "../support/ports.ts";
 import { HELD_STREAMS, StreamHolder } from "../support/stream-holder.ts";
 import { ON_CONSUL, startConsul, startSecondServer } from "../support/two-servers.ts";
-import { execFileSync } from "node:child_process";
 
 const can = await canRun("a root rotation");
 /** Deno has no encrypted UDP, and no upgrade in place. It runs `meshctl ca` as the server's user. */
@@ -123,7 +123,12 @@ const read = (state: string, path: string) =>
   readFileSync(`${mesh.stateOf(state)}/${path}`, "utf8");
 const rootsOf = (host: string): string[] => JSON.parse(read(`agent-${host}`, "trust.json")).roots;
 const rotate = (...words: string[]) =>
-  mesh.hosts.run("c", [mesh.executable ?? "", "ca", "rotate", ...words, "--state-dir", mesh.stateOf("server")], { uid: isDeno ? UID.server : 0 }, 170_000);
+  mesh.hosts.run(
+    "c",
+    [mesh.executable ?? "", "ca", "rotate", ...words, "--state-dir", mesh.stateOf("server")],
+    { uid: isDeno ? UID.server : 0 },
+    170_000,
+  );
 const restart = () => mesh.kill("server").then(() => void mesh.startServer());
 
 /** Runs the command, and each action as soon as a server has entered its phase. */
