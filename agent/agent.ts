@@ -185,7 +185,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
       control,
       sendHeartbeats: (plan) => threads.sendHeartbeats(plan),
       onChange: () => threads.hostsChanged(),
-      onAnnouncement: (text, forward) => control()?.announcements.receive(text, forward),
+      onAnnouncement: (...args) => control()?.announcements.receive(...args),
     },
   );
   const host: HostComponents = makeHostComponents(options, {

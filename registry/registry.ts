@@ -25,7 +25,7 @@ import { SignedLogs } from "./audit/signed-logs.ts";
 import { Logins } from "./auth/logins.ts";
 import { SessionStore } from "./auth/session-store.ts";
 import type { BackupConfig } from "./backup/routes.ts";
-import { suspendAccess } from "./backup/suspension.ts";
+import { revokeAccess, suspendAccess } from "./backup/suspension.ts";
 import { CaFiles } from "./ca/ca-files.ts";
 import { Issuer, LEAF_LIFETIME_MS, type ServerCredentials } from "./ca/issuer.ts";
 import type { ConsulCatalogLink } from "./catalog/consul.ts";
@@ -356,6 +356,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         others,
         untilSwitched: () => renewal.idle().then(() => stateFiles.flush()),
         changeAccess,
+        revokeAccess: (access) => revokeAccess(access, cipher),
+        onAccessRevoked: () => {
+          live.recheckSessions();
+          return ensureTokenFile(config.stateDir, { store, clock, log });
+        },
       },
     );
     const localAccess = createLocalAccess(stateFiles);
@@ -455,10 +460,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     hub.onPublished = (publication) => quotas.update(publication);
     if (hub.latest !== undefined) quotas.update(hub.latest);
     const writeLocalAccess = () =>
-      localAccess.open({
-        server: urlOf(localAddressOf(config.listen.address), port),
-        caPem: issuer.trustBundle.join(""),
-      });
+      localAccess.open(urlOf(localAddressOf(config.listen.address), port), issuer.trustBundle);
     await writeLocalAccess();
     issuer.onTrustChange(() => {
       listener.rotate({ trustBundle: issuer.trustBundle });

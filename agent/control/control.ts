@@ -184,6 +184,14 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   // Loaded lazily, to keep ASN.1 out of startup.
   const verifySigned: SessionDeps["verifySigned"] = async (signed) =>
     (await import("../pki/server-signature.ts")).verifySigned(signed, trust, deps.clock.wallMs());
+  const updateRoots = (server: string): Promise<void> =>
+    import("./identity/root-recovery.ts")
+      .then(({ recoverRoots }) =>
+        recoverRoots(server, { ...deps, trust, identities, isStopped: () => isStopped }),
+      )
+      .catch((cause: unknown) =>
+        deps.log.error("cannot update the roots", { cause: String(cause) }),
+      );
   const session: ServerSession = new ServerSession(
     {
       host: host.host,
@@ -202,14 +210,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
         identities.useTrust(update);
         reportStorage();
       },
-      onConnectFailure: (server) =>
-        void import("./identity/root-recovery.ts")
-          .then(({ recoverRoots }) =>
-            recoverRoots(server, { ...deps, trust, identities, isStopped: () => isStopped }),
-          )
-          .catch((cause: unknown) =>
-            deps.log.error("cannot update the roots", { cause: String(cause) }),
-          ),
+      onConnectFailure: (server) => void updateRoots(server),
       onRemoved: () => {
         recordRemoval(files, host);
         deps.onRemoved?.();
@@ -266,7 +267,14 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     identities,
     applier,
     session,
-    announcements: new Announcements({ ...deps, session, choice, trust, verifySigned }),
+    announcements: new Announcements({
+      ...deps,
+      session,
+      choice,
+      trust,
+      verifySigned,
+      updateRoots,
+    }),
     client,
     trust,
     stop: async () => {

@@ -22,6 +22,8 @@ export class Evidence {
   readonly hosts = new Map<string, HostEvidence>();
   /** Hosts with a valid certificate and no valid receipt. */
   readonly unproven = new Map<string, "no_receipt" | "invalid_receipt">();
+  /** Hosts with a valid receipt, and a certificate under a root that the backup lacks. */
+  readonly underUnknownRoot = new Set<string>();
   /** By hash. Undefined for a unit that is no resource. */
   readonly #units = new Map<string, ResourceDocument | undefined>();
 

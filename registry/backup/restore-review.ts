@@ -13,6 +13,7 @@ import type { Clock } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
 import type { Mesh } from "../changes/mesh.ts";
+import type { SharedRoots } from "../credentials/rotation/shared-roots.ts";
 import { LOCAL_OPERATOR } from "../http/require-operator.ts";
 import type { SecretCipher } from "../keys/secret-cipher.ts";
 import type { Announcer } from "../peers/announcer.ts";
@@ -22,6 +23,7 @@ import type { Store } from "../store/store.ts";
 import { Evidence } from "./evidence.ts";
 import { planHosts } from "./host-findings.ts";
 import { resourceFindings } from "./resource-findings.ts";
+import { rootFindings } from "./root-findings.ts";
 import { reinstate, suspendedIn } from "./suspension.ts";
 
 const ID_CHARS = 12;
@@ -31,6 +33,7 @@ export interface ReviewDeps {
   readonly store: Store;
   readonly mesh: Mesh;
   readonly hub: Hub;
+  readonly roots: SharedRoots;
   readonly cipher: SecretCipher;
   readonly announcer: Pick<Announcer, "hasReplied">;
   /** Stores the revocations that hosts have handed back. */
@@ -129,6 +132,7 @@ export class RestoreReviewer {
         }),
       );
     const findings = [...(latest ? resourceFindings(evidence, latest) : []), ...ofHosts, ...gaps];
+    findings.push(...rootFindings(evidence, this.#deps.roots.record));
     findings.sort((a, b) => (a.subject + a.found < b.subject + b.found ? -1 : 1));
     // A host chooses the reason for its gap, and must not prevent a confirmation by changing it.
     const accepted = findings.map((one) => JSON.stringify(gaps.includes(one) ? one.subject : one));

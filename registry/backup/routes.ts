@@ -7,10 +7,12 @@ import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { RECEIPT_CHARS_MAX, UNITS_MAX } from "../../agent/api/session/deltas.ts";
 import { EVIDENCE_PATH, type EvidenceResponse } from "../../agent/api/session/restore.ts";
 import { LINES_PER_MESSAGE_MAX } from "../../agent/api/session/revocations.ts";
+import { ROOTS_PATH } from "../../agent/api/session/trust.ts";
+import { endsAtRoot } from "../../agent/pki/trust-bundle.ts";
 import type { Issuer } from "../ca/issuer.ts";
 import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse } from "../http/errors.ts";
-import type { Bindings } from "../http/peer.ts";
+import type { Bindings, Peer } from "../http/peer.ts";
 import { bearerOf, LOCAL_OPERATOR } from "../http/require-operator.ts";
 import type { Receipts } from "../store/rollback.ts";
 import type { Evidence } from "./evidence.ts";
@@ -18,6 +20,8 @@ import { RestoreReviewer, type ReviewDeps } from "./restore-review.ts";
 
 /** Holds UNITS_MAX hashes, or the largest unit with JSON's escapes. */
 const EVIDENCE_BYTES_MAX = 4_194_304;
+/** Hosts call these without a certificate. The backup's roots could remove one that is in use. */
+const HOST_PATHS = ["/v1/join", ROOTS_PATH];
 
 const evidenceBody = z.strictObject({
   receipt: z.string().max(RECEIPT_CHARS_MAX).optional(),
@@ -34,10 +38,10 @@ export interface BackupConfig {
 }
 
 export interface BackupDeps extends ReviewDeps {
-  readonly issuer: Pick<Issuer, "caSha256" | "trustDomain">;
+  readonly issuer: Pick<Issuer, "caSha256" | "trustDomain" | "trustBundle">;
   readonly receipts: Receipts;
   /** SHA-256 of the secret in LOCAL_ACCESS_FILE. */
-  readonly localSha256: string;
+  localSha256(): string;
   hostAddresses(): readonly string[];
 }
 
@@ -71,7 +75,7 @@ export function backupRoutes(config: BackupConfig, deps: BackupDeps) {
       const { peer } = c.env;
       const server = serverIdentity(deps.issuer.trustDomain);
       const isHost = peer.is === "verified" ? peer.identity !== server : peer.is !== "none";
-      const isDenied = (isHost || c.req.path === "/v1/join") && (await reviewer.evidence());
+      const isDenied = (isHost || HOST_PATHS.includes(c.req.path)) && (await reviewer.evidence());
       return isDenied ? refuse(c, 503, "restore_pending", RESTORE_PENDING) : next();
     });
 }
@@ -80,7 +84,7 @@ export function backupRoutes(config: BackupConfig, deps: BackupDeps) {
 function isLocal(c: Context<Env>, { localSha256, hostAddresses }: BackupDeps): boolean {
   const { remoteAddress } = c.env;
   const isHere = remoteAddress === undefined || hostAddresses().includes(remoteAddress);
-  return isHere && areEqualHashes(localSha256, hashOfSecret(bearerOf(c) ?? ""));
+  return isHere && areEqualHashes(localSha256(), hashOfSecret(bearerOf(c) ?? ""));
 }
 
 async function takeBackup(config: BackupConfig, { store, issuer, clock }: BackupDeps) {
@@ -93,6 +97,12 @@ async function takeBackup(config: BackupConfig, { store, issuer, clock }: Backup
   });
   const summary = { createdAtMs, caSha256: issuer.caSha256, options: config.optionLines ?? [] };
   return writeArchive(config.stateDir, store, summary);
+}
+
+function hasUnknownRoot(peer: Peer, { issuer, roots }: BackupDeps): boolean {
+  const chain = "chain" in peer ? peer.chain : undefined;
+  const known = [...issuer.trustBundle, ...roots.formerRoots];
+  return chain !== undefined && !known.some((root) => endsAtRoot(chain, root));
 }
 
 async function addEvidence(c: Context<Env>, evidence: Evidence | undefined, deps: BackupDeps) {
@@ -112,6 +122,7 @@ async function addEvidence(c: Context<Env>, evidence: Evidence | undefined, deps
     revocations.handBack(host, body.value.revocations);
     return c.json({ wanted: [], summary: revocations.list.summary } satisfies EvidenceResponse);
   }
+  if (receipt && hasUnknownRoot(peer, deps)) evidence?.underUnknownRoot.add(host);
   if (receipt && evidence) return c.json(evidence.add(receipt, body.value));
   evidence?.unproven.set(host, body.value.receipt === undefined ? "no_receipt" : "invalid_receipt");
   return c.json({ wanted: [] } satisfies EvidenceResponse);

@@ -31,19 +31,33 @@ export const suspendAccess =
     // A repeated restore is still compared with the first one's version.
     const restored = open(access, cipher, PENDING_RESTORE) ?? { epoch, version };
     return {
-      putOperators: [],
-      removeOperators: access.operators.map(({ name }) => name),
-      removeTokens: access.tokens.map(({ secretSha256 }) => secretSha256),
-      // The JWT-SVID key may have been replaced as compromised since the backup.
-      removeSecrets: access.secrets
-        .filter((one) => isLoginSecret(one) || one.name === JWT_KEYS_SECRET)
-        .map(({ name }) => name),
+      ...withoutCredentials(access),
       putSecrets: [
         seal(cipher, PENDING_RESTORE, restored),
         seal(cipher, SUSPENDED_ACCESS, [...byName.values()]),
       ],
     };
   };
+
+/**
+ * After a compromise of the root. A token's holder may have sent it to the thief, so all tokens end
+ * for good, also suspended ones. The OpenID login is suspended, because the thief may have bound a role.
+ */
+export function revokeAccess(access: Access, cipher: SecretCipher): AccessRows {
+  const all = [...suspendedIn(access, cipher), ...credentialsIn(access, cipher)];
+  const login = all.filter(({ provider }) => provider !== undefined).slice(-1);
+  return { ...withoutCredentials(access), putSecrets: [seal(cipher, SUSPENDED_ACCESS, login)] };
+}
+
+const withoutCredentials = (access: Access): AccessRows => ({
+  putOperators: [],
+  removeOperators: access.operators.map(({ name }) => name),
+  removeTokens: access.tokens.map(({ secretSha256 }) => secretSha256),
+  // The JWT-SVID key may have been replaced as compromised since the backup.
+  removeSecrets: access.secrets
+    .filter((one) => isLoginSecret(one) || one.name === JWT_KEYS_SECRET)
+    .map(({ name }) => name),
+});
 
 export const suspendedIn = (access: Access, cipher: SecretCipher): readonly Suspended[] =>
   open(access, cipher, SUSPENDED_ACCESS) ?? [];

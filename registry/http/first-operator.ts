@@ -122,21 +122,26 @@ const firstNameIn = async (store: Store): Promise<string> =>
   (await store.secret(PENDING_RESTORE)) ? `restore-${(await store.position()).epoch}` : FIRST_NAME;
 
 export interface LocalAccessFile {
-  readonly sha256: string;
+  readonly sha256: () => string;
   /** Writes the file through which root on this machine finds the server. */
-  open(access: Omit<LocalAccess, "token">): Promise<unknown>;
+  open(server: string, roots: readonly string[]): Promise<unknown>;
   close(): Promise<unknown>;
 }
 
 export function createLocalAccess(files: StateFiles): LocalAccessFile {
-  const token = makeSecret();
+  let token = makeSecret();
+  let previous: readonly string[] = [];
   return {
-    sha256: hashOfSecret(token),
-    open: (access) =>
-      files.store(
+    sha256: () => hashOfSecret(token),
+    open: (server, roots) => {
+      // Only a compromise replaces all roots at once. The thief of the CA also has this file.
+      if (!roots.some((root) => previous.includes(root))) token = makeSecret();
+      previous = roots;
+      return files.store(
         LOCAL_ACCESS_FILE,
-        `${JSON.stringify({ ...access, token } satisfies LocalAccess)}\n`,
-      ),
+        `${JSON.stringify({ server, caPem: roots.join(""), token } satisfies LocalAccess)}\n`,
+      );
+    },
     close: () => files.store(LOCAL_ACCESS_FILE, undefined),
   };
 }

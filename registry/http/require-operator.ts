@@ -34,7 +34,7 @@ const SESSION_REFUSALS: Readonly<Record<SessionRefusal, string>> = {
 };
 const LOG_IN_AGAIN = `with an OpenID provider: \`meshctl login --oidc\`. With a token: ${NEW_OPERATOR_TOKEN}`;
 const AFTER_RESTORE =
-  "a restore suspends all earlier tokens: `meshctl server review` on the server lists them";
+  "a restore suspends all earlier tokens: `meshctl server review` on the server lists them. `meshctl ca rotate --compromised` revokes them";
 
 type Self = LoginResponse & { readonly roles: readonly Role[] };
 
@@ -45,7 +45,7 @@ export interface OperatorAuthDeps {
   readonly store: Store;
   readonly clock: Clock;
   /** SHA-256 of the secret in LOCAL_ACCESS_FILE. */
-  readonly localSha256: string;
+  localSha256(): string;
 }
 
 export type OperatorEnv = {
@@ -117,7 +117,7 @@ async function identify(
 ): Promise<Result<Self, string>> {
   const secret = bearerOf(c);
   if (secret === undefined) return err("this needs an operator's token: run `meshctl login`");
-  if (LOCAL_PATHS.test(c.req.path) && areEqualHashes(localSha256, hashOfSecret(secret)))
+  if (LOCAL_PATHS.test(c.req.path) && areEqualHashes(localSha256(), hashOfSecret(secret)))
     return ok({ operator: LOCAL_OPERATOR, roles: ["admin"] });
   const operator = await operatorOf(store, secret, clock.wallMs());
   if (operator.ok) {

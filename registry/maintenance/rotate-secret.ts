@@ -8,6 +8,7 @@ import { SecretCipher } from "../keys/secret-cipher.ts";
 import type { ConsulStoreDeps } from "../store/consul-state.ts";
 import { type ConsulAccess, openConsulClient, openConsulStore } from "../store/open-consul.ts";
 import { openEmbeddedStore } from "../store/open-embedded.ts";
+import { PENDING_RESTORE } from "../store/rollback.ts";
 import { Sealer } from "../store/seal.ts";
 import type { Store } from "../store/store.ts";
 import { requireNoServer, resealConsul } from "./reseal-consul.ts";
@@ -31,10 +32,14 @@ export async function rotateMeshSecret(
   try {
     if (consul === undefined) {
       store = await openEmbeddedStore(options);
+      await requireNoRestore(store);
     } else {
       const open = (keys: MeshKeys) =>
         openConsulStore({ ...options, ...consul, sealKey: keys.store }, deps);
-      if (!rotation.hasBegun) await (await open(rotation.previous)).close();
+      if (!rotation.hasBegun) {
+        const before = await open(rotation.previous);
+        await requireNoRestore(before).finally(() => before.close());
+      }
       await beginInConsul(rotation, consul);
       store = await open(rotation.begin());
     }
@@ -47,6 +52,14 @@ export async function rotateMeshSecret(
   } finally {
     await store?.close();
   }
+}
+
+/** A new secret would invalidate the receipts, which are the hosts' evidence. */
+async function requireNoRestore(store: Store): Promise<void> {
+  if (await store.secret(PENDING_RESTORE))
+    throw new Error(
+      "a restore is pending: start the server, and run `meshctl server review` first",
+    );
 }
 
 async function beginInConsul(rotation: SecretRotation, access: ConsulAccess): Promise<void> {

@@ -38,7 +38,7 @@ export interface GossipDeps {
   readonly log: Log;
   readonly heartbeats: HeartbeatEndpoint | undefined;
   /** See Announcements.receive(). */
-  onAnnouncement?(text: string, forward: () => void): string | undefined;
+  onAnnouncement?(text: string, address: string, forward: () => void): string | undefined;
   /** Absent in a config server. */
   readonly sync?: SyncDeps;
   /** As in SwimDeps. */
@@ -114,9 +114,9 @@ export class GossipSession {
       { address, port, hasIpv6, streamBytesMax: STREAM_BYTES_MAX },
       {
         onDatagram: (bytes) => this.#sync?.receive(bytes) || this.#swim.receive(bytes),
-        onRequest: (bytes) =>
+        onRequest: (bytes, from) =>
           isAnnouncement(bytes)
-            ? this.#onAnnouncement(bytes)
+            ? this.#onAnnouncement(bytes, from)
             : (this.#sync?.respond(bytes) ?? this.#swim.respond(bytes)),
       },
     );
@@ -206,9 +206,9 @@ export class GossipSession {
   }
 
   /** Forwarding reaches the hosts that joined or moved after the server's backup. */
-  #onAnnouncement(bytes: Uint8Array): Uint8Array | undefined {
+  #onAnnouncement(bytes: Uint8Array, from: string): Uint8Array | undefined {
     const text = Buffer.from(bytes).toString();
-    const reply = this.#deps.onAnnouncement?.(text.slice(ANNOUNCEMENT_PREFIX.length), () => {
+    const reply = this.#deps.onAnnouncement?.(text.slice(ANNOUNCEMENT_PREFIX.length), from, () => {
       const others = this.#swim.members.filter(
         ({ name }) => name !== SERVER_MEMBER && name !== this.#config.name,
       );

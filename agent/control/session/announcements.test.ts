@@ -19,6 +19,7 @@ test("only a signed and recent announcement moves a disconnected agent, also acr
     });
   const [choice, status] = [open(), { state: "open" }];
   let [nowMs, forwarded] = [1e9, 0];
+  const asked: string[] = [];
   const announcements = new Announcements({
     choice,
     session: { status: status as SessionStatus, moveTo: (urls) => choice.moveTo(urls) },
@@ -26,22 +27,26 @@ test("only a signed and recent announcement moves a disconnected agent, also acr
     verifySigned: async ({ signature }) => (signature === "valid" ? ok("") : err("forged")),
     clock: { nowMs: () => nowMs, wallMs: () => nowMs },
     log: SILENT_LOG,
+    updateRoots: async (url) => void asked.push(url),
   });
-  const receive = async (signature: string, issuedAtMs = 1e9, afterMs = 1_000) => {
-    nowMs += afterMs;
+  const receive = async (signature: string, issuedAtMs = 1e9, from = "10.0.0.1") => {
+    nowMs += 1;
     const payload = JSON.stringify({ announcedUrls: [NEW], caSha256: "", issuedAtMs });
-    return announcements.receive(
+    const reply = announcements.receive(
       JSON.stringify({ payload, signature, certificates: [] }),
+      from,
       () => forwarded++,
     );
+    await Bun.sleep(0);
+    return reply;
   };
   expect(await receive("valid")).toBe("connected");
   status.state = "waiting";
   for (const text of ["", "null", '{"payload":"{}"}'])
-    expect(announcements.receive(text, () => forwarded++)).toBeUndefined();
+    expect(announcements.receive(text, "10.0.0.1", () => forwarded++)).toBeUndefined();
   await receive("valid", 1);
-  expect(await receive("forged")).toBe("other_root");
-  await receive("valid", 1e9, 0); // over the rate limit
+  for (let i = 0; i < 50; i++) expect(await receive("forged", 1e9, "10.6.6.6")).toBe("other_root");
+  expect(asked).toEqual(["https://10.6.6.6:1", "https://10.6.6.6:1"]);
   expect([choice.servers, forwarded]).toEqual([[OLD], 0]);
   await receive("valid");
   await receive("valid");

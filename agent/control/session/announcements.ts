@@ -4,15 +4,21 @@ import type { Announcement, AnnouncementReply } from "../../api/session/restore.
 import { isUrlList } from "../../api/session/server-list.ts";
 import type { SignedManifest } from "../../api/session/session.ts";
 import { BACKDATE_MS, type Clock } from "../../base/clock.ts";
+import { type Budget, KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 import type { Log } from "../../base/log.ts";
+import { networkOf } from "../../base/net/ip-text.ts";
 import { sha256OfCertificate } from "../../pki/pem.ts";
 import type { TrustRoots } from "../../pki/trust-bundle.ts";
 import type { VerifySigned } from "./delta-reader.ts";
 import type { ServerSession } from "./server-session.ts";
 
 const ANNOUNCEMENT_CHARS_MAX = 32_768;
-/** The shortest time between two verifications. Each costs several milliseconds. */
-const VERIFY_INTERVAL_MS = 200;
+/** Each verification costs several milliseconds. */
+const VERIFICATIONS: Budget = { burst: 32, refillMs: 200 };
+/** For each sender's network, so that its forgeries leave verifications for the server. */
+const FAILURES: Budget = { burst: 8, refillMs: 10_000 };
+/** Following a root's successors counts as this many verifications. */
+const OTHER_ROOT_COST = 4;
 
 export interface AnnouncementDeps {
   readonly session: Pick<ServerSession, "status" | "moveTo">;
@@ -21,22 +27,27 @@ export interface AnnouncementDeps {
   readonly verifySigned: VerifySigned;
   readonly clock: Clock;
   readonly log: Log;
+  /** See recoverRoots(). */
+  updateRoots(server: string): Promise<void>;
 }
 
 export class Announcements {
   readonly #deps: AnnouncementDeps;
-  #verifiedAtMs = Number.NEGATIVE_INFINITY;
+  readonly #verifications: KeyedRateLimiter;
+  readonly #failures: KeyedRateLimiter;
   #newestIssuedAtMs = 0;
 
   constructor(deps: AnnouncementDeps) {
     this.#deps = deps;
+    this.#verifications = new KeyedRateLimiter(VERIFICATIONS, deps.clock);
+    this.#failures = new KeyedRateLimiter(FAILURES, deps.clock);
   }
 
   /**
-   * Returns undefined for a malformed or surplus announcement. It calls `forward` later, if the
-   * announcement is authentic and new.
+   * Returns undefined for a malformed or outdated announcement. It calls `forward` later, if the
+   * announcement is authentic and new. `address` is the sender's IP address.
    */
-  receive(text: string, forward: () => void): AnnouncementReply | undefined {
+  receive(text: string, address: string, forward: () => void): AnnouncementReply | undefined {
     const { session, trust, clock, log } = this.#deps;
     const parsed = parseAnnouncement(text);
     if (parsed === undefined) return undefined;
@@ -44,12 +55,19 @@ export class Announcements {
     const { signed, announcedUrls, caSha256, issuedAtMs } = parsed;
     if (issuedAtMs <= this.#newestIssuedAtMs) return "received";
     if (Math.abs(clock.wallMs() - issuedAtMs) > BACKDATE_MS) return undefined;
-    if (clock.nowMs() - this.#verifiedAtMs < VERIFY_INTERVAL_MS) return undefined;
-    this.#verifiedAtMs = clock.nowMs();
-    this.#deps
-      .verifySigned(signed)
+    const isTrusted = trust.roots.some((root) => sha256OfCertificate(root) === caSha256);
+    const reply = isTrusted ? "received" : "other_root";
+    const [sender, cost] = [networkOf(address), isTrusted ? 1 : OTHER_ROOT_COST];
+    if (this.#failures.take(sender, cost) > 0 || this.#verifications.take("", cost) > 0)
+      return reply;
+    // The host may also have missed a rotation.
+    Promise.try(() =>
+      isTrusted ? undefined : this.#deps.updateRoots(senderUrl(address, announcedUrls)),
+    )
+      .then(() => this.#deps.verifySigned(signed))
       .then((verified) => {
         if (!verified.ok) throw new Error(verified.error);
+        this.#failures.refund(sender, cost);
         this.#newestIssuedAtMs = Math.max(this.#newestIssuedAtMs, issuedAtMs);
         // Known URLs keep their turn and their backoff, which spreads the agents after a server's restart.
         const isNew = announcedUrls.some((url) => !this.#deps.choice.servers.includes(url));
@@ -57,10 +75,13 @@ export class Announcements {
         forward();
       })
       .catch((cause: unknown) => log.debug("announcement rejected", { cause: String(cause) }));
-    return trust.roots.some((root) => sha256OfCertificate(root) === caSha256)
-      ? "received"
-      : "other_root";
+    return reply;
   }
+}
+
+/** Uses only the announced port, so an unverified announcement cannot direct a request to a third party. */
+function senderUrl(address: string, [first = ""]: readonly string[]): string {
+  return `https://${address.includes(":") ? `[${address}]` : address}:${new URL(first).port || 443}`;
 }
 
 function parseAnnouncement(text: string): (Announcement & { signed: SignedManifest }) | undefined {

@@ -12,7 +12,10 @@ import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
 export interface GossipSocketEvents {
   onDatagram(bytes: Uint8Array): void;
   /** Returns the response, or undefined to send none. */
-  onRequest(bytes: Uint8Array): Uint8Array | undefined | Promise<Uint8Array | undefined>;
+  onRequest(
+    bytes: Uint8Array,
+    address: string,
+  ): Uint8Array | undefined | Promise<Uint8Array | undefined>;
 }
 
 export interface GossipSocketConfig {
@@ -179,7 +182,9 @@ export class GossipSocket {
     const respond = async (payload: Uint8Array | undefined): Promise<void> => {
       const kib = 1 + Math.floor((payload?.length ?? 0) / 1_024);
       const isAllowed = payload !== undefined && this.#requestLimiter.take(caller, kib) === 0;
-      const response = isAllowed ? await this.#events.onRequest(payload) : undefined;
+      const response = isAllowed
+        ? await this.#events.onRequest(payload, socket.remoteAddress ?? "")
+        : undefined;
       if (response === undefined) {
         socket.destroy();
         return;

@@ -61,7 +61,7 @@ export function defineRotate(
     ],
     [
       "--compromised",
-      "distrust the old root at once, which interrupts traffic and revokes all join tokens",
+      "distrust the old root at once, which interrupts traffic and revokes all tokens and sessions",
       [],
     ],
     ["--pause", "print the new root, and only distribute it until --resume", ["compromised"]],
@@ -157,7 +157,8 @@ async function startRequest(
 
 const AFTER_COMPROMISE = `next:
   - Run \`meshctl ca rotate --status\`. Each host that it lists may still trust the old root.
-  - Run \`meshctl login\` with the new --ca-sha256, and replace all operator tokens and join tokens.
+  - Run \`meshctl login\` with the new --ca-sha256 and this server's new operator-token file.
+    All other tokens are revoked. \`meshctl server review\` shows a suspended OpenID login.
   - A thief with the mesh secret and access to the store can read the new CA. If so, remove that
     access, run \`meshctl server rotate-secret\`, and repeat this command.`;
 

@@ -1,7 +1,7 @@
 // Tests `meshctl ca rotate` against a real server and the control side of real agents.
 // test/e2e/security/root-rotation.test.ts adds traffic, crashes and Consul.
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { renameSync, writeFileSync } from "node:fs";
+import { cpSync, renameSync, writeFileSync } from "node:fs";
 import { ROTATION_PATH } from "../../../agent/api/operator/rotation.ts";
 import { SPIFFE_PATHS } from "../../../agent/api/security/svid.ts";
 import type { SelfResponse } from "../../../agent/api/session/session.ts";
@@ -19,6 +19,7 @@ import { eventually } from "../../../test/support/hosts/hosts.ts";
 import { opensslCa } from "../../../test/support/security/openssl-ca.ts";
 import { apiRequest, TestAgent } from "../../../test/support/server/config-server-client.ts";
 import { RotatingMesh } from "../../../test/support/server/rotating-mesh.ts";
+import { localAccess } from "../../client/contexts.ts";
 
 const OK = { exitCode: 0 };
 let mesh: RotatingMesh;
@@ -186,6 +187,40 @@ test("--compromised replaces the JWT-SVID key, and a removed host stays out", as
   await rotate("--compromised");
   expect((await keyIds()).map((id) => before.includes(id))).toEqual([false]);
   expect(await removed.renew(mesh.read("a/identities/join-key.pem"))).toBe(401);
+});
+
+test("--compromised ends the credentials on a stolen disk, and those that they created", async () => {
+  const stolen = [mesh.read("server/operator-token").trim(), localAccess(mesh.stateDir).token];
+  const statuses = () =>
+    Promise.all(
+      stolen.map(
+        async (operator) =>
+          (await apiRequest(mesh.registry, "GET", "/v1/operators", undefined, { operator })).status,
+      ),
+    );
+  expect(await mesh.run("operator", "create", "thief")).toMatchObject(OK);
+  expect(await statuses()).toEqual([200, 200]);
+  await rotate("--compromised");
+  await until("no rotation");
+  expect(await statuses()).toEqual([401, 401]);
+  expect(await mesh.login()).toMatchObject(OK);
+  expect((await mesh.run("operator", "list")).out).not.toContain("thief");
+});
+
+test("a server that adopts the new CA a year later renews its intermediate first", async () => {
+  const [ca, old] = [`${mesh.stateDir}/ca`, `${mesh.directory}/old-ca`];
+  cpSync(ca, old, { recursive: true });
+  await rotate();
+  await untilStored();
+  await mesh.stop();
+  cpSync(old, ca, { recursive: true });
+  mesh.aheadMs = 400 * 86_400_000;
+  await mesh.start();
+  const files = new CaFiles(mesh.stateDir);
+  expect(files.readCaSha256()).toBe(mesh.registry.caSha256);
+  expect(
+    readCertificate(files.readIntermediate()?.certificatePem ?? "")?.notAfterMs,
+  ).toBeGreaterThan(Date.now() + mesh.aheadMs);
 });
 
 test("a paused rotation waits for --resume, and an admin's token cannot steer it", async () => {

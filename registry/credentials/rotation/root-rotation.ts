@@ -1,5 +1,7 @@
 // Drives a root rotation. It runs on every server: each write names the record that it replaces, so
 // only one server's transition succeeds. roots-record.ts has the phases.
+
+import { RESTORE_PENDING } from "../../../agent/api/operator/restore.ts";
 import type { RotationRequest, RotationStatus } from "../../../agent/api/operator/rotation.ts";
 import type { CaWarning } from "../../../agent/api/session/session.ts";
 import type { TrustUpdate } from "../../../agent/api/session/trust.ts";
@@ -13,7 +15,7 @@ import type { Ca } from "../../ca/ca-files.ts";
 import type { Issuer } from "../../ca/issuer.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
 import type { Hub } from "../../push/hub.ts";
-import type { Store } from "../../store/store.ts";
+import type { Access, AccessRows, Store } from "../../store/store.ts";
 import { progressOf } from "./progress.ts";
 import { abort, advance, resume, skip, start, type Transition } from "./roots-record.ts";
 import type { SharedRoots } from "./shared-roots.ts";
@@ -41,6 +43,10 @@ interface RotationDeps extends Pick<Store, "changeAccess"> {
   readonly log: Log;
   /** Resolves once this server has followed the issuer with its own certificate and files. */
   untilSwitched(): Promise<unknown>;
+  /** The rows that end all tokens and sessions after a compromise. */
+  revokeAccess(access: Access): AccessRows;
+  /** Called on the server that has stored those rows. */
+  onAccessRevoked(): Promise<unknown>;
 }
 
 export class RootRotation {
@@ -120,6 +126,8 @@ export class RootRotation {
     if (request.action === "abort") return abort(roots.record, deps);
     if (request.action === "skip") return skip(roots.record, request.hosts);
     if (request.action !== "start") return resume(roots.record);
+    // Hosts' evidence needs the backup's root and revocation key.
+    if (this.#deps.hub.isRestorePending) return err(RESTORE_PENDING);
     const refusal = await this.#refusalOf(request.ca);
     return refusal === undefined ? start(roots.record, request, deps) : err(refusal);
   }
@@ -171,6 +179,8 @@ export class RootRotation {
       return;
     }
     if (phase === undefined || record.isPaused) return;
+    // The backup may lack hosts, so only an operator's --skip ends a phase.
+    if (this.#deps.hub.isRestorePending && !record.skipped?.length) return;
     const { lagging, laggingServers } = await this.status();
     if (laggingServers.length > 0 || lagging.some(({ isSkipped }) => !isSkipped)) return;
     if (this.#confirmed?.sequence !== sequence) this.#confirmed = { sequence, atMs: clock.nowMs() };
@@ -184,16 +194,19 @@ export class RootRotation {
   async #commit({ record, action }: Transition, isCompromised = false): Promise<boolean> {
     const { roots, changeAccess, log } = this.#deps;
     const changed = await changeAccess(
-      roots.changeTo(record, ({ tokens }) => ({
-        actions: [action],
-        // A token pins the old root, so a host may have sent its secret to the thief.
-        removeTokens: isCompromised ? tokens.map((one) => one.secretSha256) : [],
-        removeSecrets: isCompromised ? this.#config.signingSecrets : [],
-      })),
+      roots.changeTo(record, (access) => {
+        if (!isCompromised) return { actions: [action] };
+        const rows = this.#deps.revokeAccess(access);
+        const removeSecrets = [
+          ...new Set([...(rows.removeSecrets ?? []), ...this.#config.signingSecrets]),
+        ];
+        return { ...rows, removeSecrets, actions: [action] };
+      }),
     );
     if (changed.ok) log.info("the mesh's roots changed", { action });
     await this.#load();
     await this.#deps.untilSwitched();
+    if (changed.ok && isCompromised) await this.#deps.onAccessRevoked();
     this.#failure = undefined;
     return changed.ok;
   }

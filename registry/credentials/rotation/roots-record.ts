@@ -79,7 +79,7 @@ export async function start(
     return err("the new chain has a key of an earlier chain: give a chain whose keys are all new");
   return ok({
     record: enter(undefined, { ...replaced, skipped: [] }, deps).record,
-    action: `rotate root CA: replace the compromised root by ${sha256OfCertificate(certificatePem)}, and revoke all join tokens`,
+    action: `rotate root CA: replace the compromised root by ${sha256OfCertificate(certificatePem)}, and revoke all tokens and sessions`,
   });
 }
 

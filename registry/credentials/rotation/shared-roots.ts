@@ -44,7 +44,8 @@ export class SharedRoots {
     readonly isShared: boolean;
     readonly isNewEpoch: boolean;
   }): Promise<void> {
-    const { store } = this.#deps;
+    const { store, issuer } = this.#deps;
+    const { rootPem } = issuer;
     const sealed = (await store.secret(NAME))?.sealed;
     const isForeign = sealed !== undefined && !this.#knowsOwnRoot(this.#decrypt(sealed));
     if (sealed === undefined ? isShared : isForeign && (isNewEpoch || !isShared)) {
@@ -52,6 +53,8 @@ export class SharedRoots {
       await store.changeAccess(this.changeTo(this.#record));
     }
     await this.load();
+    // The record's intermediate dates from the rotation, and may have expired. The periodic renewal logs a failure.
+    if (issuer.rootPem !== rootPem) await issuer.renew().catch(() => false);
   }
 
   get record(): RootsRecord {
@@ -100,11 +103,13 @@ export class SharedRoots {
     const putSecrets = [{ name: NAME, sealed: cipher.seal(NAME, JSON.stringify(record)) }];
     const rest = { putOperators: [], removeOperators: [], removeTokens: [], actions: [] };
     // Only root on a server starts a rotation. Its records belong in the operators' audit log.
-    const change = { ...rest, putSecrets, user: "server/root", atMs: clock.wallMs() };
-    return (access: Access) =>
-      access.secrets.find(({ name }) => name === NAME)?.sealed === this.#sealed
-        ? ok<AccessChange>({ ...change, ...more?.(access) })
-        : err("conflict" as const);
+    const change = { ...rest, user: "server/root", atMs: clock.wallMs() };
+    return (access: Access) => {
+      if (access.secrets.find(({ name }) => name === NAME)?.sealed !== this.#sealed)
+        return err("conflict" as const);
+      const { putSecrets: others = [], ...added } = more?.(access) ?? {};
+      return ok<AccessChange>({ ...change, ...added, putSecrets: [...putSecrets, ...others] });
+    };
   }
 
   #decrypt(sealed: string): RootsRecord | undefined {

@@ -21,6 +21,7 @@ export class RotatingMesh {
   readonly stateDir = join(this.directory, "server");
   readonly #agents: Control[] = [];
   #registry: Registry | undefined;
+  #isRunning = false;
   /** Added to the server's wall clock. */
   aheadMs = 0;
 
@@ -31,7 +32,7 @@ export class RotatingMesh {
 
   /** Starts or restarts the server. */
   async start(more: Partial<RegistryConfig> = {}): Promise<void> {
-    await this.#registry?.close();
+    await this.stop();
     const listen = { address: "127.0.0.1", port: this.#registry?.port ?? 0 };
     this.#registry = await startRegistry(
       {
@@ -47,6 +48,12 @@ export class RotatingMesh {
         log,
       },
     );
+    this.#isRunning = true;
+  }
+
+  async stop(): Promise<void> {
+    if (this.#isRunning) await this.registry.close();
+    this.#isRunning = false;
   }
 
   read(path: string): string {
@@ -105,7 +112,7 @@ export class RotatingMesh {
 
   async close(): Promise<void> {
     for (const agent of this.#agents) await agent.stop();
-    await this.registry.close();
+    await this.stop();
     rmSync(this.directory, { recursive: true });
   }
 }
