@@ -169,9 +169,9 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   const revocations = new HostRevocations({
     ...common,
     enforce: (ids) => {
+      control()?.identities.renewRevoked(); // first, so that the confirmation covers local clients
       const enforced = threads.setRevoked(ids);
       older.publish();
-      control()?.identities.renewRevoked();
       workloadApi.update();
       return enforced;
     },

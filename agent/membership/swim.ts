@@ -116,6 +116,8 @@ export class Swim {
    * server does not list.
    */
   refused = 0;
+  /** Number of valid packets. */
+  accepted = 0;
 
   constructor(config: TableConfig, deps: SwimDeps) {
     this.#deps = deps;
@@ -249,7 +251,10 @@ export class Swim {
   #open(sealed: Uint8Array): GossipPacket | undefined {
     const opened = this.#deps.keyring.open(sealed);
     const packet = opened === undefined ? undefined : decodePacket(opened);
-    if (packet !== undefined && this.#table.get(packet.message.from) !== undefined) return packet;
+    if (packet !== undefined && this.#table.get(packet.message.from) !== undefined) {
+      this.accepted++;
+      return packet;
+    }
     this.refused++;
     return undefined;
   }

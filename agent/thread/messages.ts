@@ -46,13 +46,13 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
         tunnels.renewed(renewed);
         plane.onCertificatesRenewed(renewed);
         datagrams.renewed(renewed);
-        plane.localCallers.setRevoked(meshTls.revokedIdentities);
+        const revoked = message.keys.identities.filter(({ isRevoked }) => isRevoked);
+        plane.localCallers.setRevoked(new Set(revoked.map(({ identity }) => identity)));
         if (!plane.isReplaced) sets.openMesh(message.keys);
         return;
       }
       case "revoked":
         meshTls.setRevoked(message.ids);
-        plane.localCallers.setRevoked(meshTls.revokedIdentities);
         send({ type: "revoked", requestId: message.requestId });
         return;
       case "snapshot":

@@ -50,7 +50,7 @@ import { DryCompiler } from "./dry-compile.ts";
 import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts";
 import { HostReports } from "./host-reports.ts";
 import { lint } from "./lint.ts";
-import { withRevocations } from "./revocation-changes.ts";
+import { revokeLeftHost, withRevocations } from "./revocation-changes.ts";
 import { type RecordedChange, type Sealing, sealEdits, undoStatus } from "./undo-log.ts";
 import { versionSkewProblems } from "./version-skew.ts";
 import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
@@ -361,7 +361,22 @@ export class Mesh {
    * certificates are revoked.
    */
   removeHost(name: string, user: string): Promise<Result<ApplyResponse, Refusal>> {
-    return this.changeHosts(user, removeHost(name));
+    return this.#serial.run(() =>
+      this.#change({ user, isDryRun: false }, (state) => {
+        const changed =
+          removeHost(name)(state.hosts) ??
+          (user === `host/${name}`
+            ? undefined
+            : revokeLeftHost(state, name, this.#deps.clock.wallMs()));
+        if (changed === undefined) return err({ code: "not_found", problems: [] });
+        return ok({
+          change: { put: [], remove: [], ...changed },
+          results: [],
+          titles: [],
+          problems: [],
+        });
+      }),
+    );
   }
 
   /** Sets a host's primary address. Rejects if the store is unavailable. */

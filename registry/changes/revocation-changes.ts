@@ -41,6 +41,24 @@ export function withRevocations<T extends Change>(
   };
 }
 
+/**
+ * Repeats the entry of a host that has left as `removed`, which replaces the gossip key at once. A
+ * thief could otherwise leave first, to delay that. Undefined: the host has no such entry.
+ */
+export function revokeLeftHost(state: MeshState, name: string, nowMs: number): Change | undefined {
+  const [last] = (state.revocations ?? [])
+    .filter(({ host, account }) => host === name && account === undefined)
+    .sort((a, b) => b.atMs - a.atMs);
+  if (last?.reason !== "left") return undefined;
+  const { returnedBy: _, ...entry } = last;
+  const atMs = Math.max(Math.floor(nowMs), last.atMs + 1);
+  return {
+    putHosts: [],
+    putRevocations: [{ ...entry, reason: "removed", atMs }],
+    actions: [`revoke host ${name}, which has left`],
+  };
+}
+
 /** Stores verified entries that the store has lost, and removes their hosts and grants again. */
 export function restoreRevocations(state: MeshState, returned: readonly Revocation[]): Change {
   const stored = new Set(state.revocations?.map(revocationKey));

@@ -156,3 +156,21 @@ test("a server that has lost revocations applies those that a host returns, and 
     await server.close();
   }
 });
+
+test("an operator can revoke a host that has left first, which starts a gossip key rotation", async () => {
+  const server = await start("left");
+  try {
+    const agent = await connect(server, "web-1", await joinAs(server, "web-1"), newHost());
+    let keys = 0;
+    agent.socket.on("message", (data) => {
+      keys = JSON.parse(String(data)).access?.keys.length ?? keys;
+    });
+    const host = await joinAs(server, "web-2");
+    await apiRequest(server.registry, "DELETE", "/v1/self", undefined, { host });
+    for (const status of [200, 404])
+      expect((await server.operate("DELETE", "/v1/hosts/web-2")).status).toBe(status);
+    await eventually("a second key is installed", () => keys === 2);
+  } finally {
+    await server.close();
+  }
+});

@@ -8,8 +8,9 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { freePort } from "../../../test/support/base/free-port.ts";
 import { stateFilesIn } from "../../../test/support/base/state-files.ts";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { GossipPeer } from "../../api/session/gossip.ts";
-import { SeededRandom } from "../../base/clock.ts";
+import { SeededRandom, type Timers } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import type { StateFiles } from "../../io/state-files.ts";
 import { Roster } from "../../membership/roster.ts";
@@ -38,14 +39,18 @@ afterEach(async () => {
   for (const directory of directories.splice(0)) rmSync(directory, { recursive: true });
 });
 
-async function node(name: string, stateDir?: string): Promise<Node> {
+async function node(
+  name: string,
+  stateDir?: string,
+  timers: Timers = systemTimers(),
+): Promise<Node> {
   const port = await freePort();
   const down = new Set<string>();
   const session = await GossipSession.open(
     { name, port, hasIpv6: false },
     {
       clock: systemClock(),
-      timers: systemTimers(),
+      timers,
       heartbeats: undefined,
       random: new SeededRandom(port),
       log: SILENT_LOG,
@@ -175,4 +180,13 @@ test("keys and members persist across a restart in a private file, and a damaged
   await until(() => again.session.members[0]?.status === "alive");
   writeFileSync(file, '{"keys":["short"]');
   expect((await node("a", directory)).session.members).toEqual([]);
+});
+
+test("a host that was off during a restore uses the new key without waiting for a timer", async () => {
+  const [a, late] = [await node("a"), await node("b", undefined, new VirtualClock())];
+  const proof = { epoch: 2, generation: 1, signer: "", signature: "" };
+  late.list.set({ keys: [KEY], proof: { ...proof, epoch: 1 }, roster: Roster.of([a.peer]) });
+  late.list.set({ keys: [NEXT_KEY], proof, roster: Roster.of([a.peer]) });
+  a.list.set({ keys: [NEXT_KEY], proof, roster: Roster.of([late.peer]) });
+  await until(() => knowsAll([a]));
 });

@@ -113,7 +113,8 @@ export class GossipSession {
     const socket = new GossipSocket(
       { address, port, hasIpv6, streamBytesMax: STREAM_BYTES_MAX },
       {
-        onDatagram: (bytes) => this.#sync?.receive(bytes) || this.#swim.receive(bytes),
+        onDatagram: (bytes, sender) =>
+          this.#sync?.receive(bytes, sender) || this.#swim.receive(bytes),
         onRequest: (bytes, from) =>
           isAnnouncement(bytes)
             ? this.#onAnnouncement(bytes, from)
@@ -168,7 +169,8 @@ export class GossipSession {
   update({ keys, proof, roster }: Pool): void {
     const before = this.#keys;
     this.#keys = keys;
-    if (proof?.epoch !== this.#epoch) this.#retainKey(before?.[0], true);
+    // A host that was off during the restore has a key that no other member accepts any more.
+    if (proof?.epoch !== this.#epoch) this.#retainKey(before?.[0], this.#swim.accepted > 0);
     else if (keys !== before) this.#fillKeyring();
     this.#epoch = proof?.epoch;
     // Clear gossip's verdict on removed members. From now on, only the snapshot decides about their

@@ -2,7 +2,7 @@
 // checksum, and pulls from one that differs (revocation-transfer.ts). These messages use no gossip
 // key, so a host that has missed a whole key rotation recovers too.
 //
-//   UDP  0x02 NAME NONCE HOUR                                  query
+//   UDP  0x02 NAME NONCE HOUR CHANGED                          query; CHANGED is 1 after a recent change
 //   UDP  0x03 NONCE COOKIE HOUR CHECKSUM EPOCH GENERATION      reply, to the address that the server lists
 //   TCP  0x04 NAME COOKIE \n REQUEST                           transfer
 //
@@ -21,6 +21,13 @@ const ROUND_MS = 1_000;
 const FANOUT = 3;
 /** With a server, one member is queried this rarely, in case that server has lost its store. */
 const CONNECTED_ROUNDS = 5;
+/** Queries announce a change for this long, because a session can be open and deliver nothing. */
+const CHANGED_ROUNDS = 3;
+/**
+ * Replies per sender and name. A flood of replies would use up this host's datagram limit at the
+ * named member. A limit per name alone would let any sender block that member's queries.
+ */
+const REPLIES: Budget = { burst: 3, refillMs: 500 };
 const HEAD_BYTES_MAX = 256;
 const REQUEST_BYTES_MAX = 262_144;
 /** Pages per member, in each direction. One costs about 20 ms. */
@@ -40,10 +47,14 @@ export class RevocationSync {
   readonly #deps: SyncDeps;
   readonly #cookieKey = crypto.randomUUID();
   readonly #pages: KeyedRateLimiter;
+  readonly #replies: KeyedRateLimiter;
   /** The open queries by nonce, oldest first. */
   readonly #queries = new Map<string, MemberAddress>();
   /** Each member's state at the last pull. A member that is behind is not pulled from again. */
   readonly #pulled = new Map<string, string>();
+  /** The versions of the list and the keys, and the round that first saw them. */
+  #seen = { state: "", round: 0 };
+  #hasPeerChanged = false;
   #timer: Timer | undefined;
 
   constructor(name: string, net: GossipNet, deps: SyncDeps) {
@@ -51,12 +62,18 @@ export class RevocationSync {
     this.#net = net;
     this.#deps = deps;
     this.#pages = new KeyedRateLimiter(PAGES, deps.clock);
+    this.#replies = new KeyedRateLimiter(REPLIES, deps.clock);
   }
 
   start(round = 0): void {
-    const { control, timers } = this.#deps;
-    if (control()?.session.status.state !== "open") this.#query(FANOUT);
-    else if (round % CONNECTED_ROUNDS === 0) this.#query(1);
+    const { control, timers, list, revocations } = this.#deps;
+    const state = `${revocations.list.sequence} ${list.pool?.proof?.signature}`;
+    if (state !== this.#seen.state) this.#seen = { state, round };
+    const hasChanged = round - this.#seen.round < CHANGED_ROUNDS;
+    if (hasChanged || this.#hasPeerChanged || control()?.session.status.state !== "open")
+      this.#query(FANOUT, hasChanged);
+    else if (round % CONNECTED_ROUNDS === 0) this.#query(1, false);
+    this.#hasPeerChanged = false;
     this.#timer = timers.after(ROUND_MS - SLACK_MS, () => this.start(round + 1), SLACK_MS);
   }
 
@@ -65,8 +82,8 @@ export class RevocationSync {
   }
 
   /** Returns false for a datagram of another protocol. */
-  receive(bytes: Uint8Array): boolean {
-    if (bytes[0] === QUERY) this.#onQuery(wordsOf(bytes));
+  receive(bytes: Uint8Array, sender: string): boolean {
+    if (bytes[0] === QUERY) this.#onQuery(wordsOf(bytes), sender);
     else if (bytes[0] === REPLY) this.#onReply(wordsOf(bytes));
     else return false;
     return true;
@@ -84,7 +101,7 @@ export class RevocationSync {
       .catch(() => void this.#deps.log.debug("rejected a revocation transfer", { host: name }));
   }
 
-  #query(count: number): void {
+  #query(count: number, hasChanged: boolean): void {
     const { list, random, revocations } = this.#deps;
     const all = list.pool?.roster.entries ?? [];
     const at = Math.floor(random.unit() * all.length);
@@ -95,16 +112,19 @@ export class RevocationSync {
     for (const member of members.slice(0, count)) {
       const nonce = crypto.randomUUID();
       this.#queries.set(nonce, member);
-      this.#net.send(member, messageOf(QUERY, this.#name, nonce, revocations.list.expiredHour));
+      const words = [this.#name, nonce, revocations.list.expiredHour, Number(hasChanged)];
+      this.#net.send(member, messageOf(QUERY, ...words));
     }
     for (const nonce of [...this.#queries.keys()].slice(0, -3 * FANOUT))
       this.#queries.delete(nonce);
   }
 
-  #onQuery([name = "", nonce = "", theirHour]: readonly string[]): void {
+  #onQuery([name = "", nonce = "", theirHour, changed]: readonly string[], sender: string): void {
     const [{ pool }, { list }] = [this.#deps.list, this.#deps.revocations];
     const member = pool?.roster.get(name);
     if (member === undefined || pool?.proof === undefined) return;
+    if (this.#replies.take(`${sender} ${name}`) > 0) return;
+    this.#hasPeerChanged ||= changed === "1";
     const hour = Math.max(list.expiredHour, Number(theirHour) || 0);
     const state = [hour, list.checksumAfter(hour), pool.proof.epoch, pool.proof.generation];
     this.#net.send(member, messageOf(REPLY, nonce, this.#cookieOf(member), ...state));

@@ -35,6 +35,7 @@ class World {
   readonly emitted: string[][] = [];
   response: "issue" | "unreachable" | "too soon" | "deny B" | "wrong" = "issue";
   keys = 0;
+  revokedKey = "";
   /** False if only the host's clock is wrong. */
   sharesClock = true;
   serverBehindMs = 0;
@@ -57,6 +58,7 @@ class World {
           check: async ({ identity }, [leaf]) =>
             leaf === `certificate of ${identity}` ? ok(this.#validity()) : err("it is for another"),
         },
+        revocations: { isRevoked: (one) => one.isRevoked ?? one.keyPem === this.revokedKey },
         trust,
         clock: this.clock,
         timers: this.clock,
@@ -318,4 +320,20 @@ test("a host whose clock falls behind renews after half the lifetime has really 
   world.clock.wallAheadMs = -0.39 * LIFETIME;
   await world.pass(0.22 * LIFETIME, 600_000);
   expect(world.requests[0]).toEqual([HOST]);
+});
+
+test("a revoked certificate stays marked after its entry has expired, until it is replaced", async () => {
+  await world.renewer.setIdentities([B]);
+  [world.response, world.revokedKey] = ["deny B", "key 1"];
+  world.renewer.renewRevoked();
+  await settled();
+  world.renewer.stop();
+  world.revokedKey = "";
+  world.renewer = world.open();
+  await world.start();
+  await world.pass(1_000);
+  expect(world.renewer.identities[1]?.isRevoked).toBe(true);
+  world.response = "issue";
+  await world.pass(RETRY_MAX_MS);
+  expect(world.renewer.identities[1]).not.toHaveProperty("isRevoked");
 });

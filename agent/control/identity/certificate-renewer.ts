@@ -149,7 +149,7 @@ export class CertificateRenewer {
 
   start(): void {
     this.#isStarted = true;
-    this.#poll();
+    this.renewRevoked();
   }
 
   stop(): void {
@@ -204,10 +204,13 @@ export class CertificateRenewer {
       wanted.renewAtMs = Math.min(wanted.renewAtMs, this.#deps.clock.nowMs() + delayMs);
   }
 
-  /** Requests new certificates for the revoked ones. The server decides whether the grant remains. */
+  /** Marks and renews the revoked certificates. The server decides whether the grant remains. */
   renewRevoked(): void {
-    for (const wanted of this.#wanted.values())
-      if (wanted.renewAtMs > 0 && this.#isRevoked(wanted)) wanted.renewAtMs = wanted.retryAtMs = 0;
+    for (const wanted of this.#wanted.values()) {
+      if (!wanted.current || wanted.current.isRevoked || !this.#isRevoked(wanted)) continue;
+      this.#install(wanted.current);
+      this.#deps.onIdentities(this.identities);
+    }
     this.#poll();
   }
 
@@ -279,7 +282,7 @@ export class CertificateRenewer {
     if (!this.#wanted.has(current.identity)) this.#want(current.identity);
     const wanted = this.#wanted.get(current.identity);
     if (wanted === undefined) return;
-    const { clock, random } = this.#deps;
+    const { clock, random, files } = this.#deps;
     const signedAtMs = Math.min(current.issuedAtMs, current.notBeforeMs + BACKDATE_MS);
     const afterMs = (current.notAfterMs - signedAtMs) * (0.5 + JITTER_SHARE * random.unit());
     // If a new certificate looks due, the clocks differ, and an immediate renewal would not help.
@@ -289,7 +292,14 @@ export class CertificateRenewer {
     wanted.current = current;
     wanted.previous = previous;
     wanted.renewAtWallMs = isSkewed ? (wallMs + current.notAfterMs) / 2 : signedAtMs + afterMs;
-    wanted.renewAtMs = this.#isRevoked(wanted) ? 0 : clock.nowMs() + afterMs;
+    wanted.renewAtMs = clock.nowMs() + afterMs;
+    if (this.#isRevoked(wanted)) {
+      wanted.current = { ...current, isRevoked: true };
+      wanted.previous = undefined;
+      wanted.renewAtMs = 0;
+      // A new join may already have replaced the host's own file.
+      if (!current.isRevoked && current.identity !== this.#own) files.write(wanted.current);
+    }
     wanted.retryAtMs = isNew ? clock.nowMs() + RETRY_BASE_MS : 0;
     wanted.backoff.reset();
     this.#checkRoot(wanted, POLL_INTERVAL_MS); // a lagging server may have signed it
@@ -407,8 +417,8 @@ export class CertificateRenewer {
       const { notAfterMs } = checked.value;
       const dates = { issuedAtMs: clock.wallMs(), ...checked.value };
       const issued = { identity, certificates, keyPem, ...dates, previous: wanted.inUse };
-      this.#install(issued, true);
       files.write(issued);
+      this.#install(issued, true);
       count++;
       this.#deps.log.info("certificate issued", {
         identity,

@@ -17,6 +17,8 @@ export interface IssuedIdentity {
   readonly issuedAtMs: number;
   readonly notBeforeMs: number;
   readonly notAfterMs: number;
+  /** Outlasts the entry in the revocation list, because local connections check no expiry. */
+  readonly isRevoked?: true;
 }
 
 export interface StoredIdentity extends IssuedIdentity {
@@ -105,14 +107,16 @@ export function identityPath(identity: string): string {
 }
 
 function checked(value: unknown): IssuedIdentity | undefined {
-  const { identity, certificates, keyPem, issuedAtMs, notBeforeMs, notAfterMs } = (value ?? {}) as {
-    [name: string]: unknown;
-  };
+  const { identity, certificates, keyPem, issuedAtMs, notBeforeMs, notAfterMs, isRevoked } =
+    (value ?? {}) as {
+      [name: string]: unknown;
+    };
   if (typeof identity !== "string" || !parseSpiffeId(identity).ok || typeof keyPem !== "string")
     return undefined;
   if (!Array.isArray(certificates) || !certificates.every((pem) => typeof pem === "string"))
     return undefined;
   if (typeof issuedAtMs !== "number" || typeof notAfterMs !== "number") return undefined;
   if (typeof notBeforeMs !== "number") return undefined;
-  return { identity, certificates, keyPem, issuedAtMs, notBeforeMs, notAfterMs };
+  const issued = { identity, certificates, keyPem, issuedAtMs, notBeforeMs, notAfterMs };
+  return isRevoked === true ? { ...issued, isRevoked } : issued;
 }

@@ -93,7 +93,12 @@ export class HostRevocations {
   }
 
   /** `certificates` is a valid PEM chain, leaf first. */
-  isRevoked({ certificates: [leaf = ""] }: { readonly certificates: readonly string[] }): boolean {
+  isRevoked(issued: {
+    readonly certificates: readonly string[];
+    readonly isRevoked?: true;
+  }): boolean {
+    if (issued.isRevoked) return true;
+    const [leaf = ""] = issued.certificates;
     if (this.list.ids.size === 0) return false;
     const { X509Certificate } = process.getBuiltinModule("node:crypto");
     return isRevoked(new X509Certificate(leaf).serialNumber, this.list.ids);

@@ -519,3 +519,14 @@ test("a liveness check waits for a loop iteration of each thread, except a new r
   thread(1).events.onExit("a test");
   expect(threads.areResponsive).toBe(true);
 });
+
+test("a revocation is confirmed when the last thread dies without a reply, and without threads", async () => {
+  const { threads, spawned } = start(1);
+  void threads.drain();
+  const enforced = threads.setRevoked(["a"]);
+  spawned[0]?.events.onExit("crashed");
+  expect([enforced, threads.setRevoked(["b"])].map((one) => Bun.peek.status(one))).toEqual([
+    "fulfilled",
+    "fulfilled",
+  ]);
+});

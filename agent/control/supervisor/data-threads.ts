@@ -228,6 +228,7 @@ export class DataThreads {
 
   #forget(at: number): void {
     this.#threads.splice(at, 1);
+    this.#notifyRevoked();
     this.#notifyDrained();
   }
 
@@ -369,7 +370,9 @@ export class DataThreads {
     this.#revoked = { type: "revoked", requestId: (this.#revoked?.requestId ?? 0) + 1, ids };
     for (const thread of this.#threads) thread.handle.send(this.#revoked);
     this.#whenRevoked ??= Promise.withResolvers();
-    return this.#whenRevoked.promise;
+    const { promise } = this.#whenRevoked;
+    this.#notifyRevoked();
+    return promise;
   }
   #notifyRevoked(): void {
     const id = this.#revoked?.requestId;

@@ -37,6 +37,8 @@ export interface ThreadKeys {
     readonly identity: string;
     readonly certificates: readonly string[];
     readonly keyPem: string;
+    /** See IssuedIdentity. */
+    readonly isRevoked?: true;
   }[];
   readonly trustBundle: readonly string[];
 }

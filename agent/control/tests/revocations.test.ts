@@ -10,12 +10,15 @@ import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { hostIdentity } from "../../api/schema/spiffe.ts";
 import { keysStatement } from "../../api/session/gossip.ts";
 import { HOUR_MS, LINES_PER_MESSAGE_MAX, statementOf } from "../../api/session/revocations.ts";
+import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { StateFiles } from "../../io/state-files.ts";
 import { createStatementKey, openStatementKey } from "../../pki/signed-statement.ts";
 import { createCsr } from "../../pki/x509.ts";
 import { PoolList } from "../gossip/member-list.ts";
+import { RevocationSync } from "../gossip/revocation-sync.ts";
 import { pullFrom, respondTo } from "../gossip/revocation-transfer.ts";
+import { DiskIdentityFiles } from "../identity/identity-files.ts";
 import { HostRevocations } from "../state/host-revocations.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-revocations-"));
@@ -87,7 +90,18 @@ async function newHost(name: string) {
   };
   receive([]);
   setKeys(1);
-  return { ...common, name, own, revocations, list, control, receive, setKeys, afterRestart };
+  return {
+    ...common,
+    name,
+    own,
+    files,
+    revocations,
+    list,
+    control,
+    receive,
+    setKeys,
+    afterRestart,
+  };
 }
 type Host = Awaited<ReturnType<typeof newHost>>;
 
@@ -140,4 +154,58 @@ test("a hostile peer can plant neither keys nor revocations", async () => {
   hostile.receive([lineFor("honest", forger)]);
   await expect(pull(host, hostile)).rejects.toThrow("forged");
   expect([host.revocations.list.lines, generationAt(host)]).toEqual([[], 1]);
+});
+
+test("a stored certificate's mark revokes it without an entry", async () => {
+  const host = await newHost("a");
+  const disk = new DiskIdentityFiles(host);
+  const dates = { issuedAtMs: 1, notBeforeMs: 1, notAfterMs: 2 };
+  disk.write({ identity: hostIdentity("mesh.test", "a"), ...host.own, ...dates, isRevoked: true });
+  await host.files.flush();
+  expect((await disk.load()).map((one) => host.revocations.isRevoked(one))).toEqual([true]);
+});
+
+/** A member of the pool of a and b, with an open session. */
+async function newMember(name: string) {
+  const host = await newHost(name);
+  host.list.apply({ from: "a", to: "b", put: ["a 10.0.0.1", "b 10.0.0.2"], remove: [] });
+  const sent: Uint8Array[] = [];
+  const sync = new RevocationSync(
+    name,
+    { send: (_, bytes) => void sent.push(bytes), request() {} },
+    {
+      ...host,
+      clock: host.timers,
+      random: new SeededRandom(1),
+      control: () => ({ ...host.control(), session: { status: { state: "open" } } }),
+    },
+  );
+  sync.start();
+  return { ...host, sync, sent };
+}
+
+test("queries under a member's name neither flood that member nor block its own queries", async () => {
+  const [a, b] = [await newMember("a"), await newMember("b")];
+  const query = a.sent[0] as Uint8Array;
+  b.sent.length = 0;
+  for (let i = 0; i < 2_000; i++) b.sync.receive(query, "10.0.0.66");
+  expect(b.sent).toHaveLength(3);
+  b.sync.receive(query, "10.0.0.1");
+  expect(b.sent).toHaveLength(4);
+});
+
+test("a host with a silent session queries in the round after a peer's change", async () => {
+  const [a, b] = [await newMember("a"), await newMember("b")];
+  const sentBy = ({ sent, timers }: typeof a, ms: number): Uint8Array[] => {
+    sent.length = 0;
+    timers.pass(ms);
+    return sent;
+  };
+  for (const member of [a, b]) {
+    sentBy(member, 5_100);
+    expect(sentBy(member, 1_000)).toEqual([]);
+  }
+  a.receive([lineFor("x")]);
+  for (const query of sentBy(a, 1_000)) b.sync.receive(query, "10.0.0.1");
+  expect(sentBy(b, 1_000)).toHaveLength(1);
 });

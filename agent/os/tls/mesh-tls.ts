@@ -176,16 +176,6 @@ export class MeshTls {
     this.#resetWhere(({ peerSerial }) => isRevoked(peerSerial, this.#revoked));
   }
 
-  /** The local identities whose current certificate is revoked. */
-  get revokedIdentities(): ReadonlySet<string> {
-    if (this.#revoked.size === 0) return new Set();
-    const { X509Certificate } = process.getBuiltinModule("node:crypto");
-    const revoked = [...this.#leaves].filter(([, leaf]) =>
-      isRevoked(new X509Certificate(leaf).serialNumber, this.#revoked),
-    );
-    return new Set(revoked.map(([identity]) => identity));
-  }
-
   /** The error is not ECONNRESET, because mux streams would then wait for a resumption. */
   #resetWhere(isRejected: (stream: TlsStream) => boolean): void {
     for (const stream of this.#verified) if (isRejected(stream)) stream.fail("EKEYREVOKED");

@@ -10,7 +10,8 @@ import { listenOn } from "../tcp/listening-socket.ts";
 import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
 
 export interface GossipSocketEvents {
-  onDatagram(bytes: Uint8Array): void;
+  /** `sender` is networkOf() the source address. */
+  onDatagram(bytes: Uint8Array, sender: string): void;
   /** Returns the response, or undefined to send none. */
   onRequest(
     bytes: Uint8Array,
@@ -165,7 +166,7 @@ export class GossipSocket {
     if (count >= limit * ADDRESS_PART) return;
     this.#datagramsOf.set(sender, count + 1);
     this.#datagrams++;
-    this.#events.onDatagram(bytes);
+    this.#events.onDatagram(bytes, sender);
   }
 
   #serve(socket: Socket): void {

@@ -280,8 +280,11 @@ export class MuxStream implements Stream {
     this.detach();
     const isBlocked =
       this.ownEnd === "none" && (this.#isWriteBlocked || this.isSuspended || this.awaitsPong);
-    if (this.isOpaque ? end === "pending" && !isBlocked : end === "pending" || bufferedBytes > 0)
-      this.#pendingError = code;
+    const delivers = this.isOpaque
+      ? end === "pending" && !isBlocked
+      : end === "pending" || bufferedBytes > 0;
+    // A revoked peer's buffered requests must not reach the application.
+    if (delivers && code !== "EKEYREVOKED") this.#pendingError = code;
     else this.#die(code);
   }
 

@@ -166,3 +166,19 @@ test("on a blocked session a small write overtakes the bulk transfers, which sha
   expect(total() - before).toBeLessThan(150_000); // the socket's buffer and one frame
   expect(Math.min(...received())).toBeGreaterThan(900_000);
 });
+
+test.each([
+  ["EPIPE", "FLUSHALL"],
+  ["EKEYREVOKED", ""],
+])("after %s, a paused reader receives %j of a complete request", (code, text) => {
+  const w = streamWorld(5);
+  const { client, server } = connectTcp(w);
+  server.stream?.pause();
+  client.send("FLUSHALL");
+  client.end();
+  w.clock.pass(100);
+  for (const session of w.sessions) session.handler.onClose(session, { is: "failed", code });
+  server.stream?.resume();
+  w.clock.pass(100);
+  expect([server.text, server.closed]).toEqual([text, { is: "failed", code }]);
+});
