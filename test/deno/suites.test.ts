@@ -86,6 +86,7 @@ function underDeno(deno: string): void {
       "loop/uring",
       "loop/address",
       "netlink/route",
+      "tcp/accept-in-batches",
       "tcp/local-http",
       "tcp/listener-store",
     ];

@@ -102,3 +102,12 @@ test("idle clients do not block a scraper, and are closed", async () => {
   timers.pass(5_000);
   await Promise.all(closed);
 });
+
+test("handshakes continue with the latest keys after the port pauses between batches", async () => {
+  const next = await testCa();
+  tls.useKeys({ identities: [await testLeaf(next, idOf("host"))], trustBundle: [next.pem] });
+  const leaf = await testLeaf(next, idOf("prometheus"));
+  const statuses = await Promise.all(Array.from({ length: 50 }, () => client(leaf)()));
+  expect([...new Set(statuses)]).toEqual(["200"]);
+  expect(await client(await testLeaf(root, idOf("prometheus")))()).not.toBe("200");
+});

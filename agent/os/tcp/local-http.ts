@@ -6,6 +6,7 @@ import { createServer as createListener, type Server, type Socket } from "node:n
 import { pipeline } from "node:stream/promises";
 import { FairSet } from "../../base/fair-set.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
+import { acceptInBatches } from "./accept-in-batches.ts";
 
 export interface LocalResponse {
   readonly status: number;
@@ -107,12 +108,12 @@ export function serveLocally(
     limit(socket);
     http.emit("connection", socket);
   });
-  listener.listen({ fd });
+  const stopAccepting = acceptInBatches(listener, fd);
   return {
     fd,
     close: () => {
       isClosed = true;
-      listener.close();
+      stopAccepting();
       for (const socket of deadlines.keys()) if (served.has(socket)) socket.end();
     },
   };

@@ -1,11 +1,12 @@
 // The gossip sockets, on the main thread: UDP datagrams, and TCP streams with one request and one
 // response. Stream messages have a 4-byte big-endian length prefix. This file only limits size,
 // rate and time; membership/ interprets the bytes.
-import { connect, createServer, type Server, type Socket } from "node:net";
+import { connect, createServer, type Socket } from "node:net";
 import { FairSet } from "../../base/fair-set.ts";
 import { type Budget, KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
 import { CannotListen } from "../loop/listen-error.ts";
+import { acceptInBatches } from "../tcp/accept-in-batches.ts";
 import { listenOn } from "../tcp/listening-socket.ts";
 import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
 
@@ -56,7 +57,7 @@ export class GossipSocket {
   readonly #events: GossipSocketEvents;
   /** Set once listening. */
   readonly #udp: { [family in "4" | "6"]?: MainDatagrams } = {};
-  readonly #servers: Server[] = [];
+  readonly #closeListeners: (() => void)[] = [];
   readonly #own = new Set<Socket>();
   readonly #others = new FairSet<Socket>(STREAMS_MAX);
   #isClosed = false;
@@ -128,28 +129,26 @@ export class GossipSocket {
   close(): void {
     this.#isClosed = true;
     for (const socket of Object.values(this.#udp)) socket.close();
-    for (const server of this.#servers) server.close();
+    for (const close of this.#closeListeners) close();
     for (const socket of this.#own) socket.destroy();
   }
 
   async #bind(family: "4" | "6", address: string): Promise<void> {
     const { port } = this.#config;
     const server = createServer((socket) => this.#serve(socket));
-    this.#servers.push(server);
+    server.on("error", () => undefined);
     try {
       const udp = await openMainDatagrams({ address, port }, (bytes, from) =>
         this.#received(bytes, from),
       );
       this.#udp[family] = udp;
-      if (this.#isClosed) udp.close(); // closed while binding
+      if (this.#isClosed) return udp.close(); // closed while binding
       // We open this socket ourselves, because Deno ignores ipv6Only and would bind IPv4 too.
-      const fd = listenOn(address, port);
-      await listening(server, fd);
+      this.#closeListeners.push(acceptInBatches(server, listenOn(address, port)));
     } catch (error) {
       if (error instanceof CannotListen) throw error;
       throw new CannotListen(address, port, (error as { code?: string }).code ?? String(error));
     }
-    server.on("error", () => undefined);
   }
 
   #received(bytes: Uint8Array, address: string): void {
@@ -236,15 +235,5 @@ function onFrame(
     if (length > bytesMax || have > LENGTH_BYTES + length) finish(undefined);
     else if (have === LENGTH_BYTES + length)
       finish(Uint8Array.prototype.slice.call(Buffer.concat(parts), LENGTH_BYTES));
-  });
-}
-
-function listening(server: Server, fd: number): Promise<void> {
-  return new Promise((resolve, reject) => {
-    server.once("error", reject);
-    server.listen({ fd }, () => {
-      server.off("error", reject);
-      resolve();
-    });
   });
 }

@@ -1,0 +1,43 @@
+// Bounds the time that the main thread spends on accepting connections.
+// After a full batch, the runtime's copy of the socket closes briefly. Clients wait in the backlog.
+import type { Server } from "node:net";
+import { openLibc } from "../sys/libc.ts";
+import { isBun } from "../sys/runtime.ts";
+import { closeListener } from "./listening-socket.ts";
+
+const F_DUPFD_CLOEXEC = 1030;
+export const BATCH_MAX = 32;
+const BATCH_MS = 10;
+
+/** Makes `server` accept on the listening socket `fd`. The returned function closes both, but no connection. */
+export function acceptInBatches(server: Server, fd: number): () => void {
+  let count = 0;
+  let state: "paused" | "accepting" | "closed" = "paused";
+  let timer: ReturnType<typeof setTimeout> | undefined;
+  const startBatch = (): void => {
+    count = 0;
+    if (state !== "paused") return;
+    const copy = openLibc().fcntl(fd, F_DUPFD_CLOEXEC, 0);
+    if (copy < 0) timer = setTimeout(startBatch, BATCH_MS);
+    else {
+      state = "accepting";
+      server.listen({ fd: copy });
+    }
+  };
+  const stop = (next: typeof state): void => {
+    clearTimeout(timer);
+    if (state === "accepting") server.close();
+    state = next;
+  };
+  server.on("connection", () => {
+    // Deno does not stall, and its close() drops connections that it has accepted but not yet emitted.
+    if (!isBun || state !== "accepting") return;
+    if (++count === BATCH_MAX) stop("paused");
+    if (count === 1 || count === BATCH_MAX) timer = setTimeout(startBatch, BATCH_MS);
+  });
+  startBatch();
+  return () => {
+    if (state !== "closed") closeListener(fd);
+    stop("closed");
+  };
+}
