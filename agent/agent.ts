@@ -329,7 +329,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
           workloadApi.useKeys(keys);
           return activator.useKeys(keys);
         },
-        onRemoved: () => workloadApi.useKeys({ identities: [], trustBundle: [] }),
+        onRemoved: () => workloadApi.onRemoved(),
         onQuotaAccess: (access) => quotas.useAccess(access),
         onSnapshot: (snapshot) => activator.activate(snapshot),
         onSnapshotLost: (closed) => host.redirect.closePorts(closed),

@@ -36,6 +36,8 @@ export class Attestor {
   readonly #namespaces = new NetworkNamespaces();
   /** By hierarchy. A search is slow, so each connection gets only one. */
   readonly #cgroups = new WeakMap<UnixPeer, Map<string, string | undefined>>();
+  /** Addresses and names at the last search for duplicates, which is too slow for each call. */
+  readonly #exclusive = new WeakMap<UnixPeer, string>();
   #resolved:
     | { snapshot: Snapshot; atMs: number; owners: ReturnType<typeof ownersInOrder> }
     | undefined;
@@ -59,7 +61,7 @@ export class Attestor {
     const found =
       namespaceFd === undefined
         ? this.#byOwner(peer, snapshot)
-        : this.#byAddress(namespaceFd, snapshot);
+        : this.#byAddress(peer, namespaceFd, snapshot);
     if (!peer.isAlive) return err("the process that opened this connection has exited");
     if (!found.ok) return found;
     const workload =
@@ -104,7 +106,7 @@ export class Attestor {
     return known.get(root);
   }
 
-  #byAddress(namespaceFd: number, snapshot: Snapshot): Match {
+  #byAddress(peer: UnixPeer, namespaceFd: number, snapshot: Snapshot): Match {
     // A container with CAP_NET_ADMIN can assign itself an address of another bridge.
     const addresses = this.#namespaces
       .addressesOn(bridgesOf(snapshot, this.#deps.owners), namespaceFd)
@@ -117,6 +119,13 @@ export class Attestor {
       .containers.flatMap(([name, at]) => (addresses.includes(at) ? name : []));
     if (networks.hasNames && names.length === 0)
       return err("no container runtime has reported this container yet");
+    const claim = [...addresses, ...names].join();
+    if (
+      this.#exclusive.get(peer) !== claim &&
+      this.#namespaces.neighboursOf(namespaceFd).some((one) => addresses.includes(one))
+    )
+      return err("another container on the bridge has an address of this container");
+    this.#exclusive.set(peer, claim);
     const [index = -1, other] = new Set(
       addresses.flatMap((one) => networks.workloadOf(one, names) ?? []),
     );

@@ -2,21 +2,30 @@
 import { RetriedTask } from "../control/identity/retried-task.ts";
 import type { Subsystem } from "../control/state/subsystem.ts";
 import type { ThreadKeys } from "../control/supervisor/thread-messages.ts";
+import type { StateFiles } from "../io/state-files.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { WorkloadApiDeps, WorkloadApiServer } from "./server.ts";
 
+/** Holds the host's certificate at its removal. A new join gives the host another one. */
+const REMOVED_FILE = "removed-certificate.pem";
+const FILE_BYTES_MAX = 65_536;
+const NO_KEYS: ThreadKeys = { identities: [], trustBundle: [] };
+
 export class LazyWorkloadApi implements Subsystem {
   readonly #listen: RetriedTask;
+  readonly #files: StateFiles;
   #server: WorkloadApiServer | undefined;
   /** Undefined until a Workload opts in. */
   #snapshot: Snapshot | undefined;
-  #keys: ThreadKeys = { identities: [], trustBundle: [] };
+  #keys = NO_KEYS;
+  #removedLeaf: string | undefined;
   #isStopped = false;
 
   constructor(
     { workloadApiSocket: path }: { readonly workloadApiSocket: string },
-    deps: WorkloadApiDeps,
+    deps: WorkloadApiDeps & { readonly files: StateFiles },
   ) {
+    this.#files = deps.files;
     const warning = {
       code: "workload_api_unavailable",
       message: `the Workload API cannot listen on ${path}`,
@@ -24,8 +33,13 @@ export class LazyWorkloadApi implements Subsystem {
     } as const;
     const listen = async (): Promise<void> => {
       const { WorkloadApiServer } = await import("./server.ts");
+      const stored = await deps.files.read(REMOVED_FILE, FILE_BYTES_MAX);
+      this.#removedLeaf ??= stored;
       if (this.#isStopped || this.#snapshot === undefined) return;
-      this.#server ??= new WorkloadApiServer({ snapshot: this.#snapshot, keys: this.#keys }, deps);
+      this.#server ??= new WorkloadApiServer(
+        { snapshot: this.#snapshot, keys: this.#servedKeys },
+        deps,
+      );
       this.#server.listen(path);
     };
     this.#listen = new RetriedTask(warning, listen, deps);
@@ -44,10 +58,25 @@ export class LazyWorkloadApi implements Subsystem {
     this.update();
   }
 
+  /** Denies all clients, also after a restart. A removed host may never receive its own revocation. */
+  onRemoved(): void {
+    this.#removedLeaf = this.#hostLeaf;
+    void this.#files.store(REMOVED_FILE, this.#removedLeaf);
+    this.update();
+  }
+
+  get #hostLeaf(): string | undefined {
+    return this.#keys.identities[0]?.certificates[0];
+  }
+
+  get #servedKeys(): ThreadKeys {
+    return this.#hostLeaf === this.#removedLeaf ? NO_KEYS : this.#keys;
+  }
+
   /** Checks all streams again. Call it when the revocations change. */
   update(): void {
     if (this.#snapshot !== undefined)
-      this.#server?.update({ snapshot: this.#snapshot, keys: this.#keys });
+      this.#server?.update({ snapshot: this.#snapshot, keys: this.#servedKeys });
   }
 
   /** The failed successor may have replaced the socket. */

@@ -115,6 +115,15 @@ export class NetworkNamespaces {
       });
   }
 
+  /** The addresses of all other namespaces on the bridges of an open namespace. One query for each. */
+  neighboursOf(namespaceFd: number): string[] {
+    const [veths, id] = [this.#veths(), this.idOf(namespaceFd)];
+    const bridges = veths.filter(({ namespace }) => namespace === id).map(({ master }) => master);
+    return veths
+      .filter(({ namespace, master }) => namespace !== id && bridges.includes(master))
+      .flatMap((veth) => this.#addressesOf(veth));
+  }
+
   #veths(): Veth[] {
     const { view } = this.#socket;
     const veths: Veth[] = [];

@@ -114,6 +114,14 @@ describe.skipIf(!can)("the Workload API", () => {
       expect(await inBox()).toContain("no Workload selects");
       await declare("other", `network: ${box.address}`);
       expect(await inBox()).toContain(OTHER);
+      const thief = await addContainer(mesh.hosts, "a", 1);
+      try {
+        await runAs(0, ["ip", "link", "set", "veth1", "master", "docker0"]);
+        await thief.exec("ip", "address", "add", `${box.address}/32`, "dev", "eth0");
+        expect(await thief.exec(...command("x509"))).toContain("another container");
+      } finally {
+        await thief.remove();
+      }
     } finally {
       await box.remove();
     }
@@ -177,7 +185,8 @@ describe.skipIf(!can)("a stream", () => {
     const rotate = (...args: string[]) =>
       mesh.operate("ca", "rotate", ...args, "--state-dir", mesh.stateOf("server"));
     const old = await call("jwt", "vault");
-    await expectWatched("roots 2", () => rotate());
+    await expectWatched("roots 2", () => rotate("--pause"));
+    await rotate("--resume");
     expect(await call("validate", old, "vault")).toBe(CLIENT);
     await expectWatched("key ", () => rotate("--compromised"));
     await untilServed();
@@ -217,6 +226,10 @@ describe.skipIf(!can)("a stream", () => {
     expect(await call("jwt", "vault")).toContain("PermissionDenied");
     await expectWatched("serial", grant("add"));
     await expectWatched("PermissionDenied", () => mesh.meshctl("host", "remove", "a"));
+    await mesh.kill("a", "SIGTERM");
+    mesh.startAgent("a");
+    await mesh.untilServing("a");
+    await eventually("the API responds", async () => !(await call("x509")).includes("Unavailable"));
     expect(await call("x509")).toContain("PermissionDenied");
   });
 });
