@@ -356,6 +356,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         others,
         untilSwitched: () => renewal.idle().then(() => stateFiles.flush()),
         changeAccess,
+        state: () => store.state(),
         revokeAccess: (access) => revokeAccess(access, cipher),
         onAccessRevoked: () => {
           live.recheckSessions();

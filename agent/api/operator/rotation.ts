@@ -43,6 +43,8 @@ export interface RotationStatus {
   /** Absent: no rotation is running. */
   readonly phase?: RotationPhase | undefined;
   readonly isPaused: boolean;
+  /** The earliest wall time at which the phase ends, so that clients of the SPIFFE bundle get the new root. */
+  readonly notBeforeMs?: number | undefined;
   readonly hostCount: number;
   /** The hosts that have not confirmed the latest change to any running server. */
   readonly lagging: readonly {

@@ -51,3 +51,6 @@ export const areAudiences = (audiences: readonly string[]): boolean =>
   audiences.length > 0 &&
   audiences.length <= 8 &&
   audiences.every((one) => /^[ -~]{1,255}$/.test(one));
+
+/** The interval at which verifiers should fetch the bundle and the keys. */
+export const REFRESH_SECONDS = 60;

@@ -126,10 +126,7 @@ function reportEnd(
     (first.phase === "distribute" || first.phase === "renew") &&
     last.caSha256 !== first.nextSha256
   )
-    throw new CommandFailure(
-      "another command aborted or replaced the rotation",
-      "see `meshctl audit`",
-    );
+    throw new CommandFailure("the rotation was aborted or replaced", "see `meshctl audit`");
 }
 
 async function startRequest(
@@ -196,7 +193,7 @@ const rootText = ({ caSha256 }: RotationStatus): string =>
   `the mesh's root has the SHA-256 ${clean(caSha256)}`;
 
 function progressText(
-  { phase, isPaused, hostCount, lagging, laggingServers }: RotationStatus,
+  { phase, isPaused, notBeforeMs, hostCount, lagging, laggingServers }: RotationStatus,
   namesMax: number,
 ): string {
   const names = lagging
@@ -216,6 +213,9 @@ function progressText(
       count,
       ...(names.length > 0 ? [`lagging: ${names.join(", ")}`] : []),
       ...(isPaused ? ["paused until --resume"] : []),
+      ...(notBeforeMs
+        ? [`clients of the SPIFFE bundle have until ${new Date(notBeforeMs).toISOString()}`]
+        : []),
       ...laggingServers,
     ].join("; "),
   );

@@ -274,3 +274,28 @@ test("a server starts after a crash between the two files of its new CA", async 
   await mesh.start();
   expect(await mesh.login()).toMatchObject(OK);
 });
+
+test("a rotation aborts before its new chain expires", async () => {
+  const old = mesh.registry.caSha256;
+  expect(await rotate("--pause")).toMatchObject(OK);
+  mesh.aheadMs = 364.5 * 86_400_000;
+  await mesh.start(); // renews only the old root's intermediate
+  await eventually("the new root is withdrawn", () => mesh.registry.trustBundle.length === 1);
+  expect(mesh.registry.caSha256).toBe(old);
+});
+
+test("with the Workload API, clients of the bundle get time to fetch the new root", async () => {
+  const file = `${mesh.directory}/app.yaml`;
+  writeFileSync(
+    file,
+    `{ apiVersion: ironmesh.dev/v1, kind: Workload, metadata: { name: app },
+      spec: { hosts: [a], serviceAccount: app, process: { uid: 1234 }, workloadApi: JWT } }`,
+  );
+  expect(await mesh.run("apply", "-f", file)).toMatchObject(OK);
+  const watched = rotate();
+  await until("SPIFFE bundle");
+  await Bun.sleep(300);
+  expect((await rotate("--status")).out).toContain("distribute");
+  mesh.aheadMs = 180_000;
+  expect(await watched).toMatchObject(OK);
+});

@@ -34,6 +34,7 @@ export async function progressOf(
     nextSha256: record.next && sha256OfCertificate(record.next.root.certificatePem),
     phase: record.phase,
     isPaused: record.isPaused === true,
+    notBeforeMs: record.notBeforeMs,
     hostCount: hosts.length,
     lagging: hosts
       .filter(({ name }) => !confirmed.has(name))

@@ -3,6 +3,7 @@
 
 import { RESTORE_PENDING } from "../../../agent/api/operator/restore.ts";
 import type { RotationRequest, RotationStatus } from "../../../agent/api/operator/rotation.ts";
+import { REFRESH_SECONDS } from "../../../agent/api/security/svid.ts";
 import type { CaWarning } from "../../../agent/api/session/session.ts";
 import type { TrustUpdate } from "../../../agent/api/session/trust.ts";
 import type { Clock, Timer, Timers } from "../../../agent/base/clock.ts";
@@ -11,6 +12,7 @@ import type { Log } from "../../../agent/base/log.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 import { Serial } from "../../../agent/base/serial.ts";
 import { CaChain } from "../../ca/ca-chain.ts";
+import { lifetimeMsOf } from "../../ca/ca-expiry.ts";
 import type { Ca } from "../../ca/ca-files.ts";
 import type { Issuer } from "../../ca/issuer.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
@@ -26,6 +28,8 @@ const POLL_MS = { rotating: 500, idle: 5_000 };
  * receive a host's keys after it has confirmed, and handshakes with the previous ones must end.
  */
 const SETTLE_MS = 5_000;
+/** Covers an HTTP cache, the client's interval and one failed fetch. An https_spiffe client cannot catch up later. */
+const BUNDLE_CLIENTS_MS = 3_000 * REFRESH_SECONDS;
 const STUCK_MS = 3_600_000;
 
 interface RotationConfig {
@@ -33,7 +37,7 @@ interface RotationConfig {
   readonly signingSecrets: readonly string[];
 }
 
-interface RotationDeps extends Pick<Store, "changeAccess"> {
+interface RotationDeps extends Pick<Store, "changeAccess" | "state"> {
   readonly roots: SharedRoots;
   readonly issuer: Issuer;
   readonly hub: Hub;
@@ -129,7 +133,34 @@ export class RootRotation {
     // Hosts' evidence needs the backup's root and revocation key.
     if (this.#deps.hub.isRestorePending) return err(RESTORE_PENDING);
     const refusal = await this.#refusalOf(request.ca);
-    return refusal === undefined ? start(roots.record, request, deps) : err(refusal);
+    const started = refusal === undefined ? await start(roots.record, request, deps) : err(refusal);
+    if (!started.ok || request.mode !== "planned" || !(await this.#hasWorkloadApi()))
+      return started;
+    const record = { ...started.value.record, notBeforeMs: deps.nowMs + BUNDLE_CLIENTS_MS };
+    return ok({ ...started.value, record });
+  }
+
+  async #hasWorkloadApi(): Promise<boolean> {
+    const { resources } = await this.#deps.state();
+    return resources.some(({ document }) => Object.hasOwn(document.spec ?? {}, "workloadApi"));
+  }
+
+  /** The new chain is not renewed during a rotation, and all certificates under it would expire with it. */
+  async #abortIfExpiring(): Promise<boolean> {
+    const { roots, issuer, clock } = this.#deps;
+    const [{ record }, nowMs] = [roots, clock.wallMs()];
+    const aborted = abort(record, { issuer, nowMs });
+    if (record.next === undefined || !aborted.ok) return false;
+    const { root, intermediate } = record.next;
+    const { notAfterMs } = new CaChain(issuer.trustDomain, root.certificatePem, intermediate);
+    const marginMs = Math.min(
+      issuer.leafLifetimeMs,
+      lifetimeMsOf(intermediate, root.certificatePem) / 4,
+    );
+    if (notAfterMs - nowMs > marginMs || issuer.notAfterMs <= notAfterMs) return false;
+    const action = `${aborted.value.action}, because the new chain expires soon`;
+    await this.#commit({ ...aborted.value, action });
+    return true;
   }
 
   async #refusalOf({ root, intermediate }: Ca): Promise<string | undefined> {
@@ -178,7 +209,8 @@ export class RootRotation {
       await this.#commit({ record: moved, action: "remove the root key from the store" });
       return;
     }
-    if (phase === undefined || record.isPaused) return;
+    if (phase === undefined || (await this.#abortIfExpiring())) return;
+    if (record.isPaused || clock.wallMs() < (record.notBeforeMs ?? 0)) return;
     // The backup may lack hosts, so only an operator's --skip ends a phase.
     if (this.#deps.hub.isRestorePending && !record.skipped?.length) return;
     const { lagging, laggingServers } = await this.status();

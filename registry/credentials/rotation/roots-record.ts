@@ -35,6 +35,8 @@ export interface RootsRecord {
   readonly sinceMs?: number;
   /** The phase lasts until an operator resumes it. */
   readonly isPaused?: boolean;
+  /** See RotationStatus. */
+  readonly notBeforeMs?: number | undefined;
   readonly skipped?: readonly string[];
   /** Both oldest first. `withdrawn` has the new roots of aborted rotations, in PEM. */
   readonly retired: readonly RetiredRoot[];
@@ -131,7 +133,7 @@ function enter(
   const sequence = Math.max(record.sequence + 1, Math.floor(nowMs));
   const roots = [record.rootPem, record.next?.root.certificatePem ?? []].flat();
   return {
-    record: { ...record, sequence, phase, isPaused, sinceMs: nowMs },
+    record: { ...record, sequence, phase, isPaused, sinceMs: nowMs, notBeforeMs: undefined },
     action: `rotate root CA: phase ${phase}, trusting ${roots.map(sha256OfCertificate).join(" and ")}`,
   };
 }

@@ -20,7 +20,7 @@ import {
 } from "./vault-pki.ts";
 
 /** Intervals between checks. A short-lived token or intermediate shortens them, down to `min`. */
-const CHECK_MS = { normal: 300_000, unavailable: 30_000, min: 1_000 };
+const CHECK_MS = { normal: 300_000, unavailable: 30_000, unstored: 10_000, min: 1_000 };
 const CHECKS_PER_LIFETIME = 20;
 
 interface RenewalDeps {
@@ -86,14 +86,16 @@ export class VaultRenewal implements VaultStatus {
 
   /** Never rejects. Resolves with the maximum time until the next check, in ms. */
   async #check(issuer: Issuer): Promise<number> {
-    const { log } = this.#deps;
+    const { files, log } = this.#deps;
     try {
+      // A server that was off during a rotation adopts its intermediate, which may have expired since.
+      const isStored = files.readRoot()?.certificatePem === issuer.rootPem;
       const renewed = await this.#client.withLogin((request) => this.#reconcile(request, issuer));
       if (this.failure !== undefined) log.info("Vault can renew the intermediate CA again");
       this.failure = undefined;
       // The issuer has not yet adopted the new intermediate, whose lifetime may be much shorter.
       const lifetimeMs = renewed ? lifetimeMsOf(renewed, issuer.rootPem) : Infinity;
-      return Math.min(CHECK_MS.normal, lifetimeMs / CHECKS_PER_LIFETIME);
+      return Math.min(isStored ? CHECK_MS.normal : CHECK_MS.unstored, lifetimeMs / CHECKS_PER_LIFETIME);
     } catch (error) {
       const cause = messageOf(error);
       if (cause !== this.failure && !this.#stopped.signal.aborted)

@@ -13,6 +13,7 @@ import {
   type JwtRotationRequest,
   type JwtSvidRequest,
   type JwtSvidResponse,
+  REFRESH_SECONDS,
   SPIFFE_PATHS,
 } from "../../../agent/api/security/svid.ts";
 import { type Issuer, isGranted } from "../../ca/issuer.ts";
@@ -33,7 +34,6 @@ export interface SpiffeRoutesDeps {
   readonly jwtAuthority: JwtAuthority;
 }
 
-const REFRESH_SECONDS = 60;
 const CACHED = { "cache-control": `public, max-age=${REFRESH_SECONDS}` };
 
 const svidBody: z.ZodType<JwtSvidRequest> = z.object({

@@ -1,6 +1,6 @@
 // Tests the renewal of the intermediate against a real Vault. The tests trigger each check themselves.
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:test";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { SILENT_LOG } from "../../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../../agent/os/sys/clock.ts";
@@ -23,6 +23,7 @@ import {
   runPage,
   write,
 } from "../../support/security/vault-pki.ts";
+import { apiRequest } from "../../support/server/config-server-client.ts";
 
 const can = await canRun("renewal through Vault");
 const clock = systemClock();
@@ -43,8 +44,8 @@ const configOf = (options: VaultOptions, stateDir = mkdtempSync(`${directory}/st
     ...options,
   });
 
-async function open(options: VaultOptions = {}) {
-  const config = await configOf(options);
+async function open(options: VaultOptions = {}, stateDir?: string) {
+  const config = await configOf(options, stateDir);
   if (config.vault === undefined) throw new Error("no Vault");
   const files = new CaFiles(config.stateDir);
   let next = Promise.withResolvers<{ afterMs: number; run(): void }>();
@@ -194,6 +195,31 @@ describe.skipIf(!can)("a server with Vault", () => {
     });
     const options = { vaultAddress: standby.url.href, vaultNamespace: "a/b" };
     await expect(open(options)).rejects.toThrow("307 (a/b; REDACTED)");
+  });
+
+  test("checks again soon while a rotation's CA is not yet on the disk", async () => {
+    const { issuer, files, check } = await open();
+    files.readRoot = () => undefined;
+    issuer.renew = async () => false;
+    expect((await check()).afterMs).toBe(10_000);
+  });
+
+  test("two servers that start from a copy with an expired intermediate each get their own", async () => {
+    const old = `${directory}/old`;
+    await write(vault, "sys/mounts/pki/tune", { default_lease_ttl: "5s", max_lease_ttl: "5s" });
+    const { issuer } = await open({}, old);
+    await write(vault, "sys/mounts/pki/tune", { max_lease_ttl: "720h" });
+    await eventually("the expiry", () => Date.now() > issuer.notAfterMs + 1_000);
+    const keys = ["one", "two"].map(async (name) => {
+      cpSync(old, `${old}-${name}`, { recursive: true });
+      const { gossipPort: _, ...config } = await configOf({}, `${old}-${name}`);
+      const server = await startRegistry({ ...config, advertise: ["127.0.0.1"] }, { clock, timers: systemTimers(), log: SILENT_LOG });
+      await eventually("the server has a valid certificate", () =>
+        apiRequest(server, "GET", "/spiffe/keys").catch(() => false),
+      ).finally(() => server.close());
+      return new CaFiles(config.stateDir).readIntermediate()?.keyPem;
+    });
+    expect(new Set([issuer.intermediate.keyPem, ...(await Promise.all(keys))]).size).toBe(3);
   });
 
   test("needs Vault only at its first start, and renews its certificate while Vault hangs", async () => {
