@@ -19,6 +19,7 @@ import { removeDrafts } from "../agent/io/atomic-file.ts";
 import { StateFiles } from "../agent/io/state-files.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
+import { continueInBatches } from "../agent/os/tcp/accept-in-batches.ts";
 import { CertificateLog } from "./audit/certificate-log.ts";
 import { ExportSwitch } from "./audit/export-switch.ts";
 import { SignedLogs } from "./audit/signed-logs.ts";
@@ -454,6 +455,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         fetch: (request, bindings) => app.fetch(request, bindings),
         upgrade: (request, socket, head) =>
           (isLive(request) ? live : sessions).upgrade(request, socket, head),
+        continueInBatches,
         admits: (address) => limits.connection(address) === 0,
       },
     );

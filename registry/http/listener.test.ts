@@ -5,6 +5,7 @@ import { connect as connectTcp, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect, type TLSSocket } from "node:tls";
+import { continueInBatches } from "../../agent/os/tcp/accept-in-batches.ts";
 import { CaFiles } from "../ca/ca-files.ts";
 import { Issuer } from "../ca/issuer.ts";
 import { Listener, type TlsCredentials } from "./listener.ts";
@@ -45,6 +46,7 @@ async function listen(
     {
       fetch: async (request) => new Response(String((await request.arrayBuffer()).byteLength)),
       upgrade: (_request, socket) => socket.end(),
+      continueInBatches,
       admits: () => isOpen,
     },
   );

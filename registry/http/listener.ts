@@ -44,6 +44,8 @@ export interface ListenerDeps {
   upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer): void;
   /** False: the address has exceeded its connection rate, and gets no handshake. */
   admits?(remoteAddress: string | undefined): boolean;
+  /** Bounds the time spent on accepting connections. Returns a function that stops it. */
+  continueInBatches?(server: TlsServer): () => void;
 }
 
 export class Listener {
@@ -56,6 +58,8 @@ export class Listener {
   /** Fingerprints of client certificates that passed a full handshake under the current roots. */
   readonly #proven = new Set<string>();
   #credentials: TlsCredentials;
+  readonly #deps: ListenerDeps;
+  #stopBatches: (() => void) | undefined;
   /** The addresses and ports of handshakes that began under the current roots. */
   readonly #handshakes = new Set<string>();
 
@@ -69,6 +73,7 @@ export class Listener {
     },
     deps: ListenerDeps,
   ) {
+    this.#deps = deps;
     this.#credentials = config.credentials;
     this.#requestTimeoutMs = config.requestTimeoutMs ?? REQUEST_TIMEOUT_MS;
     this.#sockets = new FairSet(config.connectionsMax ?? CONNECTIONS_MAX);
@@ -115,6 +120,7 @@ export class Listener {
       this.#tls.listen(port, address, () => {
         this.#tls.off("error", reject);
         const bound = this.#tls.address() as AddressInfo;
+        this.#stopBatches = this.#deps.continueInBatches?.(this.#tls);
         resolve({ address: bound.address, port: bound.port });
       });
     });
@@ -137,6 +143,7 @@ export class Listener {
   }
 
   async close(): Promise<void> {
+    this.#stopBatches?.();
     const closed = new Promise<void>((resolve) => this.#tls.close(() => resolve()));
     for (const socket of this.#sockets.all()) socket.destroy();
     await closed;

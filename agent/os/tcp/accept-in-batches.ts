@@ -7,10 +7,9 @@ import { closeListener } from "./listening-socket.ts";
 
 const F_DUPFD_CLOEXEC = 1030;
 export const BATCH_MAX = 32;
-const BATCH_MS = 10;
 
 /** Makes `server` accept on the listening socket `fd`. The returned function closes both, but no connection. */
-export function acceptInBatches(server: Server, fd: number): () => void {
+export function acceptInBatches(server: Server, fd: number, pauseMs = 1): () => void {
   let count = 0;
   let state: "paused" | "accepting" | "closed" = "paused";
   let timer: ReturnType<typeof setTimeout> | undefined;
@@ -18,7 +17,7 @@ export function acceptInBatches(server: Server, fd: number): () => void {
     count = 0;
     if (state !== "paused") return;
     const copy = openLibc().fcntl(fd, F_DUPFD_CLOEXEC, 0);
-    if (copy < 0) timer = setTimeout(startBatch, BATCH_MS);
+    if (copy < 0) timer = setTimeout(startBatch, pauseMs);
     else {
       state = "accepting";
       server.listen({ fd: copy });
@@ -33,11 +32,20 @@ export function acceptInBatches(server: Server, fd: number): () => void {
     // Deno does not stall, and its close() drops connections that it has accepted but not yet emitted.
     if (!isBun || state !== "accepting") return;
     if (++count === BATCH_MAX) stop("paused");
-    if (count === 1 || count === BATCH_MAX) timer = setTimeout(startBatch, BATCH_MS);
+    if (count === 1 || count === BATCH_MAX) timer = setTimeout(startBatch, pauseMs);
   });
   startBatch();
   return () => {
     if (state !== "closed") closeListener(fd);
     stop("closed");
   };
+}
+
+/** Like acceptInBatches(), for a TCP server that already listens on the runtime's own socket. Also close the server. */
+export function continueInBatches(server: Server): () => void {
+  const own = (server as { _handle?: { fd?: number } })._handle?.fd ?? -1;
+  const fd = isBun ? openLibc().fcntl(own, F_DUPFD_CLOEXEC, 0) : -1;
+  if (fd < 0) return () => {};
+  server.close();
+  return acceptInBatches(server, fd);
 }

@@ -6,6 +6,9 @@ import { closeListener, listenLocally } from "../tcp/listening-socket.ts";
 import { UnixPeer } from "./unix-peer.ts";
 import { UnixStream } from "./unix-stream.ts";
 
+/** Bounds the share of the thread that a tenant's flood takes. */
+const PAUSE_MS = 10;
+
 export class UnixListener {
   /** Accepted streams stay open. */
   readonly close: () => void;
@@ -31,7 +34,7 @@ export class UnixListener {
     }
     const server = createServer({ pauseOnConnect: true }, (socket) => this.#accept(socket));
     server.on("error", ({ message }) => onError(message));
-    this.close = acceptInBatches(server, fd);
+    this.close = acceptInBatches(server, fd, PAUSE_MS);
   }
 
   #accept(socket: Socket): void {
