@@ -192,6 +192,13 @@ export class RootRotation {
     this.#schedule();
   }
 
+  get #isWaiting(): boolean {
+    const { roots, hub, clock } = this.#deps;
+    const { isPaused, notBeforeMs = 0, skipped } = roots.record;
+    // The backup may lack hosts, so only an operator's --skip ends a phase.
+    return isPaused || clock.wallMs() < notBeforeMs || (hub.isRestorePending && !skipped?.length);
+  }
+
   async #reconcile(): Promise<void> {
     await this.#load();
     const {
@@ -209,10 +216,7 @@ export class RootRotation {
       await this.#commit({ record: moved, action: "remove the root key from the store" });
       return;
     }
-    if (phase === undefined || (await this.#abortIfExpiring())) return;
-    if (record.isPaused || clock.wallMs() < (record.notBeforeMs ?? 0)) return;
-    // The backup may lack hosts, so only an operator's --skip ends a phase.
-    if (this.#deps.hub.isRestorePending && !record.skipped?.length) return;
+    if (phase === undefined || (await this.#abortIfExpiring()) || this.#isWaiting) return;
     const { lagging, laggingServers } = await this.status();
     if (laggingServers.length > 0 || lagging.some(({ isSkipped }) => !isSkipped)) return;
     if (this.#confirmed?.sequence !== sequence) this.#confirmed = { sequence, atMs: clock.nowMs() };

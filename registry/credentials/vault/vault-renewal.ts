@@ -95,7 +95,10 @@ export class VaultRenewal implements VaultStatus {
       this.failure = undefined;
       // The issuer has not yet adopted the new intermediate, whose lifetime may be much shorter.
       const lifetimeMs = renewed ? lifetimeMsOf(renewed, issuer.rootPem) : Infinity;
-      return Math.min(isStored ? CHECK_MS.normal : CHECK_MS.unstored, lifetimeMs / CHECKS_PER_LIFETIME);
+      return Math.min(
+        isStored ? CHECK_MS.normal : CHECK_MS.unstored,
+        lifetimeMs / CHECKS_PER_LIFETIME,
+      );
     } catch (error) {
       const cause = messageOf(error);
       if (cause !== this.failure && !this.#stopped.signal.aborted)

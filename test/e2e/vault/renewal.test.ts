@@ -213,7 +213,10 @@ describe.skipIf(!can)("a server with Vault", () => {
     const keys = ["one", "two"].map(async (name) => {
       cpSync(old, `${old}-${name}`, { recursive: true });
       const { gossipPort: _, ...config } = await configOf({}, `${old}-${name}`);
-      const server = await startRegistry({ ...config, advertise: ["127.0.0.1"] }, { clock, timers: systemTimers(), log: SILENT_LOG });
+      const server = await startRegistry(
+        { ...config, advertise: ["127.0.0.1"] },
+        { clock, timers: systemTimers(), log: SILENT_LOG },
+      );
       await eventually("the server has a valid certificate", () =>
         apiRequest(server, "GET", "/spiffe/keys").catch(() => false),
       ).finally(() => server.close());
