@@ -1,3 +1,5 @@
+// Mounts all HTTP routes of a config server: the API, the dashboard, the metrics and the queries of
+// other servers. registry.ts creates their dependencies.
 import { type BackupConfig, backupRoutes } from "./backup/routes.ts";
 import { rotationShareOf } from "./credentials/rotation/progress.ts";
 import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";

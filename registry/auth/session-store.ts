@@ -79,7 +79,7 @@ export class SessionStore {
    * session takes effect at once.
    */
   async find(token: string, isPage: boolean): Promise<Result<LiveSession, SessionRefusal>> {
-    const session = this.#open<Session>(await this.#deps.store.secret(keyOf(token)));
+    const session = this.#open<Session>(await this.#deps.store.secret(sessionKeyOf(token)));
     if (session?.isPage !== isPage) return err("unknown");
     if (this.#deps.clock.wallMs() >= session.expiresAtMs) return err("session_over");
     const roles = boundRoles(session, (await this.provider())?.bindings ?? []);
@@ -114,7 +114,7 @@ export class SessionStore {
       const action = `${AUDIT_PREFIX.logIn}to the ${isPage ? "page" : "CLI"} from ${from} as ${user.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
       return ok<AccessChange>({
         ...NO_CHANGE,
-        putSecrets: [this.#seal(keyOf(token), session)],
+        putSecrets: [this.#seal(sessionKeyOf(token), session)],
         removeSecrets: ended.map(({ key }) => key),
         user: user.name,
         actions: [action],
@@ -126,10 +126,10 @@ export class SessionStore {
 
   /** Logs a session out. False: the token belongs to no user session. */
   async end(token: string): Promise<boolean> {
-    const session = this.#open<Session>(await this.#deps.store.secret(keyOf(token)));
+    const session = this.#open<Session>(await this.#deps.store.secret(sessionKeyOf(token)));
     if (session === undefined) return false;
     const change = {
-      removeSecrets: [keyOf(token)],
+      removeSecrets: [sessionKeyOf(token)],
       user: session.name,
       actions: [AUDIT_PREFIX.logOut],
     };
@@ -150,7 +150,7 @@ export class SessionStore {
   }
 }
 
-const keyOf = (token: string): string => SESSION + hashOfSecret(token);
+export const sessionKeyOf = (token: string): string => SESSION + hashOfSecret(token);
 
 /**
  * True if subjects mean the same under both settings. Entra ID issues a different `sub` for each

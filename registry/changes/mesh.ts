@@ -35,7 +35,6 @@ import type {
   ResourceKey,
   RevocationChange,
   StoredResource,
-  TokenRecord,
   TokenUse,
 } from "../store/store.ts";
 import { keyOf, keyText } from "../store/store.ts";
@@ -307,9 +306,9 @@ export class Mesh {
   }
 
   /** Stores a join token. `action` is the audit line. */
-  addToken(token: TokenRecord, action: string): Promise<void> {
+  addToken(...token: Parameters<Store["addToken"]>): Promise<void> {
     return this.#serial.run(async () => {
-      await this.#deps.store.addToken(token, action);
+      await this.#deps.store.addToken(...token);
       await this.#publishStored();
     });
   }

@@ -3,6 +3,7 @@
 
 import type { Context } from "hono";
 import { createMiddleware } from "hono/factory";
+import { HTTPException } from "hono/http-exception";
 import type * as z from "zod";
 import { EXPIRES_FIELD, type LoginResponse } from "../../agent/api/operator/operator-api.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
@@ -10,11 +11,11 @@ import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../auth/operator-token.ts";
-import type { SessionRefusal, SessionStore } from "../auth/session-store.ts";
+import { type SessionRefusal, type SessionStore, sessionKeyOf } from "../auth/session-store.ts";
 import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
 import { setQueryOwner } from "../peers/query-owner.ts";
 import { SUSPENDED_ACCESS } from "../store/rollback.ts";
-import type { Store } from "../store/store.ts";
+import type { Access, OperatorAccess, Store } from "../store/store.ts";
 import { readBody, refuse, tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 import type { Bindings } from "./peer.ts";
@@ -77,6 +78,34 @@ export async function readOperatorsBody<T>(
   const refusal = await c.get("admitAgain")();
   return refusal === undefined ? body : err(refusal);
 }
+
+/**
+ * Call it inside each transaction that grants access. The request may have queued behind the
+ * revocation of its own token or session. Throws an HTTPException with the response.
+ */
+export function requireCredential(
+  c: Context<OperatorEnv>,
+  { operators, secrets }: OperatorAccess,
+): void {
+  const secret = bearerOf(c) ?? "";
+  const [hash, session] = [hashOfSecret(secret), sessionKeyOf(secret)];
+  if (
+    c.get("operator") === LOCAL_OPERATOR ||
+    operators.some(({ secretSha256 }) => secretSha256 === hash) ||
+    secrets.some(({ name }) => name === session)
+  )
+    return;
+  const res = refuse(c, 401, "unauthorized", OPERATOR_REFUSALS.unknown, { hint: LOG_IN_AGAIN });
+  throw new HTTPException(401, { res });
+}
+
+/** Wraps the argument of changeAccess() in requireCredential(). */
+export const withCredential =
+  <T>(c: Context<OperatorEnv>, compute: (access: Access) => T) =>
+  (access: Access): T => {
+    requireCredential(c, access);
+    return compute(access);
+  };
 
 export const bearerOf = (c: Context): string | undefined =>
   /^Bearer ([A-Za-z0-9_-]{1,256})$/.exec(c.req.header("authorization") ?? "")?.[1];

@@ -32,6 +32,7 @@ import type {
   HostRecord,
   JoinVerdict,
   MeshState,
+  OperatorAccess,
   OperatorRecord,
   Position,
   SealedSecret,
@@ -121,8 +122,13 @@ export class ConsulStore implements Store {
     });
   }
 
-  async addToken(token: TokenRecord, action?: string): Promise<void> {
+  async addToken(
+    token: TokenRecord,
+    action?: string,
+    check?: (access: OperatorAccess) => void,
+  ): Promise<void> {
     await this.#state.write<undefined, never>(({ tables }) => {
+      check?.(tables);
       const rows: RowChange[] = [
         ...forgetDeadTokens(tables.tokens, token.createdAtMs),
         ["token", token.secretSha256, token],

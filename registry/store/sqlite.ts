@@ -51,6 +51,7 @@ import {
   keyOf,
   keyText,
   type OnNewEpoch,
+  type OperatorAccess,
   StoreDiskFault,
   UNDO_CHANGES_MAX,
 } from "./store.ts";
@@ -259,8 +260,13 @@ export class SqliteStore implements Store {
     this.#run(`delete from undo_edits where version <= (${newestDropped})`, [UNDO_CHANGES_MAX]);
   }
 
-  addToken(token: TokenRecord, action?: string): Promise<void> {
+  addToken(
+    token: TokenRecord,
+    action?: string,
+    check?: (access: OperatorAccess) => void,
+  ): Promise<void> {
     this.#transaction(() => {
+      check?.({ operators: this.#operators(), secrets: this.#secrets() });
       this.#run("delete from token where expires_at_ms < ?", [
         token.createdAtMs - DEAD_TOKEN_RETENTION_MS,
       ]);

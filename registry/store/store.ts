@@ -180,6 +180,8 @@ export interface Access {
   /** Sorted by name. */
   readonly secrets: readonly SealedSecret[];
 }
+/** The part that authenticates operators. Sessions are secrets. */
+export type OperatorAccess = Pick<Access, "operators" | "secrets">;
 export interface AccessRows {
   readonly putOperators: readonly OperatorRecord[];
   /** By name. */
@@ -338,8 +340,12 @@ export interface Store {
   /** Durable once it resolves: the change survives kill -9 and power loss. */
   commit(change: Commit): Promise<Result<Position, "conflict">>;
 
-  /** If the audit line `action` is given, the write creates a version. */
-  addToken(token: TokenRecord, action?: string): Promise<void>;
+  /** If the audit line `action` is given, the write creates a version. `check` throws to cancel it. */
+  addToken(
+    token: TokenRecord,
+    action?: string,
+    check?: (access: OperatorAccess) => void,
+  ): Promise<void>;
   /** The token in any state, from this server's own data. It makes no request to Consul. */
   token(secretSha256: string): Promise<TokenRecord | undefined>;
   /**

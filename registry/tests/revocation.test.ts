@@ -174,3 +174,30 @@ test("an operator can revoke a host that has left first, which starts a gossip k
     await server.close();
   }
 });
+
+test("a request that queues behind its operator's revocation creates no token", async () => {
+  const consul = await TestConsul.start(); // its writes take long enough for a queue
+  const server = await start("queued", { consul: { url: consul.url } });
+  try {
+    const created = await server.operate<{ token: string }>("POST", "/v1/operators", {
+      name: "eve",
+    });
+    const post = (path: string, body: object) =>
+      apiRequest(server.registry, "POST", path, body, { operator: created.body.token });
+    const createBoth = (name: string) => [
+      post("/v1/operators", { name }),
+      post("/v1/tokens", { host: name, serviceAccounts: [], ttlSeconds: 3_600 }),
+    ];
+    const responses = await Promise.all([
+      ...["a", "b", "c"].flatMap(createBoth),
+      server.operate("DELETE", "/v1/operators/eve"),
+      ...["d", "e", "f"].flatMap(createBoth),
+    ]);
+    expect(responses.filter(({ status }) => status !== 200 && status !== 401)).toEqual([]);
+    const newest = await server.operate("GET", "/v1/audit?log=operators&limit=20");
+    expect(/"user":"(\w+)"/.exec(JSON.stringify(newest.body))?.[1]).toBe("admin");
+  } finally {
+    await server.close();
+    await consul.stop();
+  }
+});

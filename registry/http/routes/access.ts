@@ -37,7 +37,7 @@ import { hashOfSecret, makeSecret } from "../../ca/secrets.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import type { OperatorRecord, Store } from "../../store/store.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+import { type OperatorEnv, readOperatorsBody, withCredential } from "../require-operator.ts";
 
 export interface AccessRoutesDeps {
   readonly store: Store;
@@ -99,7 +99,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
         secretSha256,
       };
       const { tokens } = await store.access();
-      const created = await mesh.changeAccess(createOperator(operator, by));
+      const created = await mesh.changeAccess(withCredential(c, createOperator(operator, by)));
       if (created.ok) {
         accessEnded();
         const expiresAtMs = by.atMs + operator.ttlMs;
@@ -126,7 +126,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
       const name = c.req.param("name");
       const ttlMs = body.value.ttlSeconds * 1000;
       const extended = await mesh.changeAccess(
-        extendOperator(name, ttlMs, byOf(c.get("operator"))),
+        withCredential(c, extendOperator(name, ttlMs, byOf(c.get("operator")))),
       );
       if (!extended.ok) return refuse(c, 404, extended.error, ...noOperator(name));
       const expiresAtMs = extended.value.putOperators[0]?.expiresAtMs ?? 0;
@@ -138,7 +138,9 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
       const name = c.req.param("name");
       const { roles } = body.value;
       const { tokens } = await store.access();
-      const changed = await mesh.changeAccess(setRoles(name, roles, byOf(c.get("operator"))));
+      const changed = await mesh.changeAccess(
+        withCredential(c, setRoles(name, roles, byOf(c.get("operator")))),
+      );
       if (!changed.ok) return refuse(c, 404, changed.error, ...noOperator(name));
       return c.json({
         roles,

@@ -2,6 +2,7 @@
 // in each request with its peer.
 
 import { Hono } from "hono";
+import { HTTPException } from "hono/http-exception";
 import { matchedRoutes } from "hono/route";
 import { stackOf } from "../../../agent/base/errors.ts";
 import type { Log } from "../../../agent/base/log.ts";
@@ -39,6 +40,7 @@ export function createApp(deps: AppDeps) {
   const app = new Hono<{ Bindings: Bindings }>();
   app.use((_, next) => runAsRequest(next));
   app.onError((cause, c) => {
+    if (cause instanceof HTTPException) return cause.getResponse();
     if (cause instanceof StoreUnavailable) {
       deps.log.warn("request failed: the store is unavailable", {
         path: c.req.path,

@@ -22,7 +22,12 @@ import {
   type SessionStore,
 } from "../../auth/session-store.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { bearerOf, type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+import {
+  bearerOf,
+  type OperatorEnv,
+  readOperatorsBody,
+  requireCredential,
+} from "../require-operator.ts";
 import { type AccessRoutesDeps, rolesField } from "./access.ts";
 import { refuseLogin } from "./login.ts";
 
@@ -126,7 +131,8 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   const refusal = await c.get("admitAgain")();
   if (refusal !== undefined) return refusal;
   let provider: Provider = { ...wanted, bindings: [] };
-  const stored = await mesh.changeAccess<"other_issuer">(({ secrets }) => {
+  const stored = await mesh.changeAccess<"other_issuer">(({ operators, secrets }) => {
+    requireCredential(c, { operators, secrets });
     const before = userSessions.providerIn(secrets);
     provider = { ...wanted, bindings: before?.bindings ?? [] };
     if (provider.bindings.length > 0 && before?.issuer !== wanted.issuer)
@@ -156,24 +162,27 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
   const body = await readOperatorsBody(c, bindingBody);
   if (!body.ok) return body.error;
   const { subject, roles } = body.value;
-  const stored = await mesh.changeAccess<"none" | "not_found" | "too_many">(({ secrets }) => {
-    const before = userSessions.providerIn(secrets);
-    if (before === undefined) return err("none");
-    const old = before.bindings.find((one) => one.subject === subject)?.roles;
-    const others = before.bindings.filter((one) => one.subject !== subject);
-    if (old === undefined && roles.length === 0) return err("not_found");
-    if (others.length >= BINDINGS_MAX) return err("too_many");
-    const bindings = roles.length === 0 ? others : [...others, { subject, roles }];
-    const verb =
-      roles.length === 0 ? `unbind ${subject}` : `bind ${subject} to ${roles.join(", ")}`;
-    return ok({
-      ...NO_CHANGE,
-      putSecrets: [userSessions.sealProvider({ ...before, bindings })],
-      user: c.get("operator"),
-      actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
-      atMs: clock.wallMs(),
-    });
-  });
+  const stored = await mesh.changeAccess<"none" | "not_found" | "too_many">(
+    ({ operators, secrets }) => {
+      requireCredential(c, { operators, secrets });
+      const before = userSessions.providerIn(secrets);
+      if (before === undefined) return err("none");
+      const old = before.bindings.find((one) => one.subject === subject)?.roles;
+      const others = before.bindings.filter((one) => one.subject !== subject);
+      if (old === undefined && roles.length === 0) return err("not_found");
+      if (others.length >= BINDINGS_MAX) return err("too_many");
+      const bindings = roles.length === 0 ? others : [...others, { subject, roles }];
+      const verb =
+        roles.length === 0 ? `unbind ${subject}` : `bind ${subject} to ${roles.join(", ")}`;
+      return ok({
+        ...NO_CHANGE,
+        putSecrets: [userSessions.sealProvider({ ...before, bindings })],
+        user: c.get("operator"),
+        actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
+        atMs: clock.wallMs(),
+      });
+    },
+  );
   deps.accessEnded();
   if (stored.ok) return c.json({ subject, roles });
   if (stored.error === "none") return refuseLogin(c, NO_PROVIDER);

@@ -13,7 +13,7 @@ import { makeJoinToken, TOKEN_TTL_DEFAULT_MS } from "../../ca/join-tokens.ts";
 import { removeHostsWhere } from "../../changes/host-changes.ts";
 import { type HostRecord, TOKEN_ID_CHARS, type TokenRecord } from "../../store/store.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+import { type OperatorEnv, readOperatorsBody, requireCredential } from "../require-operator.ts";
 import type { AccessRoutesDeps } from "./access.ts";
 import { hostLabels, removeAfterSeconds } from "./hosts.ts";
 
@@ -75,7 +75,9 @@ async function create(c: Context<OperatorEnv>, deps: AccessRoutesDeps): Promise<
   );
   if (!made.ok)
     return refuse(c, 400, "invalid_grant", "this grant is invalid", { problems: made.error });
-  await mesh.addToken(made.value.record, createdLine(made.value.record));
+  await mesh.addToken(made.value.record, createdLine(made.value.record), (access) =>
+    requireCredential(c, access),
+  );
   return c.json({ token: made.value.text } satisfies TokenResponse);
 }
 

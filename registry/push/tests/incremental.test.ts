@@ -186,7 +186,11 @@ function randomDocument(dice: Dice) {
 /** A new server over a deep copy of the state, so that every cache starts empty. */
 async function freshServer(world: PushedMesh): Promise<PushedMesh> {
   const state = structuredClone(await world.store.state());
-  const store = { state: async () => state, onForeignWrite: () => () => {} };
+  const store = {
+    state: async () => state,
+    secret: async () => undefined,
+    onForeignWrite: () => () => {},
+  };
   const fresh = new PushedMesh(store as unknown as Store);
   fresh.clock.pass(world.clock.nowMs() - fresh.clock.nowMs());
   await fresh.mesh.open();
