@@ -27,6 +27,7 @@ export class RevocationList {
   #entries: ListEntry[] = [];
   #lines = new Set<string>();
   readonly #checksums = new Map<number, number>();
+  readonly #sizes = new Map<number, number>();
 
   constructor(signer = "") {
     this.signer = signer;
@@ -52,6 +53,13 @@ export class RevocationList {
     return sum;
   }
 
+  /** The number of entries that expire after this hour. */
+  sizeAfter(expiredHour: number): number {
+    let sum = 0;
+    for (const [hour, size] of this.#sizes) if (hour > expiredHour) sum += size;
+    return sum;
+  }
+
   has(line: string): boolean {
     return this.#lines.has(line);
   }
@@ -68,6 +76,7 @@ export class RevocationList {
     this.#entries.push({ line, id, expiresHour, sequence: ++this.sequence });
     this.#lines.add(line);
     this.#ids.add(id);
+    this.#sizes.set(expiresHour, (this.#sizes.get(expiresHour) ?? 0) + 1);
     const own = Buffer.from(line.slice(0, 8), "base64url").readUIntBE(0, CHECKSUM_BYTES);
     const sum = (this.#checksums.get(expiresHour) ?? 0) + own;
     this.#checksums.set(expiresHour, sum % CHECKSUM_RANGE);
@@ -101,7 +110,7 @@ export class RevocationList {
     this.#entries = this.#entries.filter(({ expiresHour }) => expiresHour > expiredHour);
     this.#lines = new Set(this.#entries.map(({ line }) => line));
     this.#ids = new Set(this.#entries.map(({ id }) => id));
-    for (const hour of this.#checksums.keys())
-      if (hour <= expiredHour) this.#checksums.delete(hour);
+    for (const byHour of [this.#checksums, this.#sizes])
+      for (const hour of byHour.keys()) if (hour <= expiredHour) byHour.delete(hour);
   }
 }

@@ -34,6 +34,7 @@ import type {
   MeshState,
   ResourceKey,
   RevocationChange,
+  Store,
   StoredResource,
   TokenUse,
 } from "../store/store.ts";

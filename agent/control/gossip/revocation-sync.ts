@@ -3,7 +3,7 @@
 // key, so a host that has missed a whole key rotation recovers too.
 //
 //   UDP  0x02 NAME NONCE HOUR CHANGED                          query; CHANGED is 1 after a recent change
-//   UDP  0x03 NONCE COOKIE HOUR CHECKSUM EPOCH GENERATION      reply, to the address that the server lists
+//   UDP  0x03 NONCE COOKIE HOUR SIZE CHECKSUM EPOCH GENERATION reply, to the address that the server lists
 //   TCP  0x04 NAME COOKIE \n REQUEST                           transfer
 //
 // The cookie proves that address, so only members can cause a certificate check.
@@ -50,7 +50,7 @@ export class RevocationSync {
   readonly #replies: KeyedRateLimiter;
   /** The open queries by nonce, oldest first. */
   readonly #queries = new Map<string, MemberAddress>();
-  /** Each member's state at the last pull. A member that is behind is not pulled from again. */
+  /** Each member's state at the last pull. The same state is not pulled again. */
   readonly #pulled = new Map<string, string>();
   /** The versions of the list and the keys, and the round that first saw them. */
   #seen = { state: "", round: 0 };
@@ -126,7 +126,13 @@ export class RevocationSync {
     if (this.#replies.take(`${sender} ${name}`) > 0) return;
     this.#hasPeerChanged ||= changed === "1";
     const hour = Math.max(list.expiredHour, Number(theirHour) || 0);
-    const state = [hour, list.checksumAfter(hour), pool.proof.epoch, pool.proof.generation];
+    const state = [
+      hour,
+      list.sizeAfter(hour),
+      list.checksumAfter(hour),
+      pool.proof.epoch,
+      pool.proof.generation,
+    ];
     this.#net.send(member, messageOf(REPLY, nonce, this.#cookieOf(member), ...state));
   }
 
@@ -135,9 +141,12 @@ export class RevocationSync {
     const [member, own] = [this.#queries.get(nonce), list.pool?.proof];
     if (member === undefined || own === undefined) return;
     this.#queries.delete(nonce);
-    const [hour = 0, checksum, epoch = 0, generation = 0] = state.map(Number);
+    const [hour = 0, size = 0, checksum, epoch = 0, generation = 0] = state.map(Number);
+    // A member with a shorter list pulls first. Otherwise all hosts would load the few that lag.
     const differs =
-      checksum !== revocations.list.checksumAfter(hour) || areKeysNewer({ epoch, generation }, own);
+      (size >= revocations.list.sizeAfter(hour) &&
+        checksum !== revocations.list.checksumAfter(hour)) ||
+      areKeysNewer({ epoch, generation }, own);
     if (!differs || this.#pulled.get(member.name) === state.join()) return;
     if (this.#pulled.size >= CACHED_MAX) this.#pulled.clear();
     this.#pulled.set(member.name, state.join());
