@@ -9,6 +9,9 @@ import type { Programs, RealHost } from "../control/real-host.ts";
 import type { Outcome } from "./app.ts";
 import { GAP_MS, startWebMesh, until } from "./web-mesh.ts";
 
+/** The load runs this long before the command, which shows whether it alone overloads the machine. */
+const BASELINE_MS = 10_000;
+
 /** Rejects if the stolen host stays in, or another host loses a request. */
 export async function measureDelay(
   programs: Programs,
@@ -58,6 +61,7 @@ export async function measureDelay(
       `${host.name} serves`,
       async () => (await host.metric("istio_requests_total")) > 200,
     );
+  await setTimeout(BASELINE_MS);
 
   const startMs = Date.now();
   const report = JSON.parse(await meshctl("ca", "revoke", stolen.name, "-o", "json"));
@@ -79,7 +83,8 @@ export async function measureDelay(
     .flatMap(({ troubles }) => troubles)
     .filter((line) => line.includes("host is down") && !line.includes(stolen.name))
     .map((line) => Math.floor((Date.parse(JSON.parse(line).time) - startMs) / 1_000))
-    .filter((second) => second >= 0);
+    .filter((second) => second >= -BASELINE_MS / 1_000)
+    .sort((a, b) => a - b);
   console.log(`${agents} agents, ${entries} earlier entries, a request every ${GAP_MS} ms to each
 last accepted request, hosts with a server: ${Math.max(...delays.slice(isolated.length))} ms
 last accepted request, hosts without a server: ${delays.slice(0, isolated.length).join(", ")} ms
