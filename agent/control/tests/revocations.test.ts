@@ -170,9 +170,10 @@ async function newMember(name: string) {
   const host = await newHost(name);
   host.list.apply({ from: "a", to: "b", put: ["a 10.0.0.1", "b 10.0.0.2"], remove: [] });
   const sent: Uint8Array[] = [];
+  const pull = Promise.withResolvers<string>();
   const sync = new RevocationSync(
     name,
-    { send: (_, bytes) => void sent.push(bytes), request() {} },
+    { send: (_, bytes) => void sent.push(bytes), request: () => pull.resolve(name) },
     {
       ...host,
       clock: host.timers,
@@ -181,7 +182,7 @@ async function newMember(name: string) {
     },
   );
   sync.start();
-  return { ...host, sync, sent };
+  return { ...host, sync, sent, pull: pull.promise };
 }
 
 test("queries under a member's name neither flood that member nor block its own queries", async () => {
@@ -208,4 +209,18 @@ test("a host with a silent session queries in the round after a peer's change", 
   a.receive([lineFor("x")]);
   for (const query of sentBy(a, 1_000)) b.sync.receive(query, "10.0.0.1");
   expect(sentBy(b, 1_000)).toHaveLength(1);
+});
+
+test("of two hosts with different lists, the one with the shorter list pulls", async () => {
+  const [a, b] = [await newMember("a"), await newMember("b")];
+  a.receive([lineFor("x"), lineFor("y")]);
+  b.receive([lineFor("z")]);
+  const exchange = (from: typeof a, to: typeof a): void => {
+    to.sync.receive(from.sent[0] as Uint8Array, "10.0.0.1");
+    from.sync.receive(to.sent.at(-1) as Uint8Array, "10.0.0.2");
+  };
+  exchange(a, b);
+  exchange(b, a);
+  await b.pull;
+  expect(await Promise.race([a.pull, b.pull])).toBe("b");
 });
