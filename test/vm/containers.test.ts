@@ -161,10 +161,13 @@ test.skipIf(!isHere)(
 
 test.skipIf(!isHere)("connect() fails in a container while no server listens", async () => {
   const remoteVip = "$(getent ahostsv4 far | head -n 1 | cut -d ' ' -f 1)";
-  for (const host of [remoteVip, ADDRESS.c])
-    expect(await inContainer(`exec 3<>/dev/tcp/${host}/${REMOTE_PORTS.closed}`)).toContain(
-      "refused",
+  for (const host of [remoteVip, ADDRESS.c]) {
+    const output = await inContainer(`exec 3<>/dev/tcp/${host}/${REMOTE_PORTS.closed}`);
+    const logs = await Promise.all(
+      [b, c].map((one) => one.sh("journalctl -u ironmesh-agent -o cat -n 10")),
     );
+    expect(output, [host, ...logs].join("\n")).toContain("refused");
+  }
 });
 
 test.skipIf(!isHere)("a container's connection survives `conntrack -F`", async () => {
