@@ -22,6 +22,7 @@ import type {
 } from "../../base/net/net.ts";
 import { Loop } from "../loop/loop.ts";
 import { listenTcp, localEnd } from "../loop/socket.ts";
+import { isBun } from "../sys/runtime.ts";
 import { WINDOW_MIN } from "./dial-queue.ts";
 import { type MeshKeys, MeshTls } from "./mesh-tls.ts";
 
@@ -384,7 +385,8 @@ describe("a second connection to the same target", () => {
     for (const _ of [1, 2]) await dialBy(mesh, server.port, { as: A });
     server.setRevoked([idOf(a)]);
     const { text } = await dialBy(mesh, server.port, { as: A });
-    expect([text, server.refused, server.resumed]).toEqual(["", ["revoked"], 1]);
+    expect([text, server.refused]).toEqual(["", ["revoked"]]);
+    expect(server.resumed).toBe(isBun ? 1 : 0); // Deno's client resumes no session
     server.setRevoked([]);
     mesh.setRevoked([idOf(b)]);
     const { reason } = await dialBy(mesh, server.port, { as: A });
