@@ -3,6 +3,7 @@
 
 import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
 import { SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
+import { ANNOUNCEMENT_PREFIX } from "../../../agent/api/session/restore.ts";
 import { requestOnce } from "../../../cli/demo/parts/http-client.ts";
 import {
   ECHO_PORT,
@@ -99,6 +100,18 @@ const isGossip = ({ from, to }: Flow): boolean =>
 const isSealed = (payload: Buffer): boolean =>
   payload.length > 5 && payload.readUInt32BE(0) === payload.length - 4 && payload[4] === 1;
 
+/**
+ * Matches the gossip port's frames that use no gossip key: a server's signed address, the reply to
+ * it, and a revocation transfer. That transfer's request and its encrypted response begin with 4.
+ */
+function isWithoutGossipKey(payload: Buffer): boolean {
+  if (payload.length < 5 || payload.readUInt32BE(0) !== payload.length - 4) return false;
+  const text = payload.toString("latin1", 4);
+  return (
+    payload[4] === 4 || text.startsWith(ANNOUNCEMENT_PREFIX) || /^(received|connected)$/.test(text)
+  );
+}
+
 function describe(flows: readonly Flow[]): string {
   const talking = flows.filter(({ payload }) => payload.length > 0);
   const serverFlows = talking.filter(({ from }) => from.endsWith(`:${MESH_PORT}`));
@@ -106,7 +119,9 @@ function describe(flows: readonly Flow[]): string {
   for (const flow of talking) {
     const read = READABLE.find((text) => flow.payload.includes(text));
     assertThat(read === undefined, () => `"${read}" can be read from ${flow.from} to ${flow.to}`);
-    const isFine = isGossip(flow) ? isSealed(flow.payload) : isAllTlsRecords(flow.payload);
+    const isFine = isGossip(flow)
+      ? isSealed(flow.payload) || isWithoutGossipKey(flow.payload)
+      : isAllTlsRecords(flow.payload);
     assertThat(isFine, () => `${flow.from} to ${flow.to} is neither TLS nor encrypted gossip`);
   }
   for (const { from, to, payload } of serverFlows) {
