@@ -7,6 +7,7 @@ import type { GatewayApiStatus } from "../gateway-api/status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
 import type { CaWarning, FailClosedResource } from "../session/session.ts";
 import type { LoggedRecord } from "./audit.ts";
+import type { Prediction } from "./prediction.ts";
 import type { Role } from "./roles.ts";
 
 export const OPERATOR_BODY_BYTES_MAX = 33_554_432;
@@ -25,6 +26,8 @@ export interface ApplyResponse {
   readonly version: number;
   readonly results: readonly AppliedResource[];
   readonly warnings: readonly Problem[];
+  /** Only for a dry run that changes something. */
+  readonly prediction?: Prediction | undefined;
 }
 export interface AppliedResource {
   /** See refOf in agent/api/resource.ts: `GROUP/KIND/NAMESPACE/NAME`. */

@@ -1,0 +1,61 @@
+// Formats the predicted effect of a change, for `diff`, `apply`, `delete` and `undo`.
+import type { PredictedEffect, Prediction } from "../../agent/api/operator/prediction.ts";
+import { UNKNOWN } from "../../agent/api/session/edges.ts";
+import { unreachable } from "../../agent/base/assert.ts";
+
+/** Returns one line for each effect and gap. Empty if no call was recorded and nothing is missing. */
+export function predictionLines(prediction: Prediction | undefined): string[] {
+  if (prediction === undefined) return [];
+  const { effects, omitted, replayed, gaps } = prediction;
+  const isUnchanged = effects.length === 0 && replayed > 0;
+  return [
+    ...effects.map(effectLine),
+    ...(omitted > 0 ? [`and ${omitted} smaller effects`] : []),
+    ...(isUnchanged ? [`no recorded call changes its access or route (${replayed} replayed)`] : []),
+    ...gaps.map((gap) => `not replayed: ${gap}`),
+  ];
+}
+
+function effectLine(effect: PredictedEffect): string {
+  const { kind, service, workload, port, share, to, requests, reason } = effect;
+  const caller = callerName(effect.caller);
+  const called = service === UNKNOWN ? `${shortName(workload ?? "")}:${port}` : shortName(service);
+  const details = [...requests, rateText(effect)].join(", ") + (reason ? ` (${reason})` : "");
+  const edge = `${caller} -> ${called}, ${details}`;
+  switch (kind) {
+    case "refused":
+      return `refuses ${edge}`;
+    case "unroutable":
+      return `fails ${percent(share)} of ${edge}`;
+    case "admitted":
+      return `admits ${edge}`;
+    case "unknown":
+      return `cannot predict ${edge}`;
+    case "moved": {
+      const other = to === undefined || to.service === service ? "" : shortName(to.service);
+      const target = to && (`${other} ${to.subset ?? ""}`.trim() || "all its endpoints");
+      return `moves ${percent(share)} of ${called} to ${target ?? "a local reply"}, from ${caller}, ${details}`;
+    }
+    default:
+      return unreachable(kind);
+  }
+}
+
+/** Omits the namespace `default`, and the mesh's DNS suffix. */
+const shortName = (name: string): string => name.replace(/^default\/|(\.default)?\.mesh$/, "");
+
+const callerName = (identity: string): string =>
+  identity === UNKNOWN
+    ? "plaintext clients"
+    : shortName(identity.replace(/^spiffe:\/\/[^/]+\/ns\/([^/]+)\/sa\//, "$1/"));
+
+const rounded = (value: number): number =>
+  value >= 10 ? Math.round(value) : Number(value.toPrecision(2));
+const percent = (share: number): string => `${rounded(100 * share)} %`;
+
+function rateText({ perSecond, count, idleMs }: PredictedEffect): string {
+  if (perSecond >= 1) return `${rounded(perSecond)} a second`;
+  const minutes = Math.ceil(Math.max(idleMs, 1) / 60_000);
+  const age = minutes < 120 ? `${minutes} min` : `${Math.ceil(minutes / 60)} h`;
+  return `${Math.ceil(count)} in all, the last within ${age}`;
+}
