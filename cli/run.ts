@@ -1,5 +1,5 @@
 // The command table of `meshctl`, and the one place that turns errors into messages and exit codes:
-// 0 for success, 1 for a failure or differences found, 2 for a usage error.
+// 0 for success, 1 for a failure or differences found, 2 for a usage error or a failed `diff`.
 
 import { Command, CommanderError } from "commander";
 import { stackOf } from "../agent/base/errors.ts";
@@ -48,6 +48,7 @@ import { addDiff } from "./commands/resources/diff.ts";
 import { addGet } from "./commands/resources/get.ts";
 import { addImport } from "./commands/resources/import.ts";
 import { addPlugin } from "./commands/resources/plugin.ts";
+import { addPolicy } from "./commands/resources/policy.ts";
 import { addRollout } from "./commands/resources/rollout.ts";
 import { addSecret } from "./commands/resources/secret.ts";
 import { addUndo } from "./commands/resources/undo.ts";
@@ -68,6 +69,7 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
     addDiff,
     addValidate,
     addUndo,
+    addPolicy,
     addRollout,
     addSecret,
     addPlugin,
@@ -107,7 +109,7 @@ export async function runCli(
     await programOf(cli).parseAsync([...args], { from: "user" });
     return exitCode;
   } catch (error) {
-    return reportFailure(error, terminal);
+    return Math.max(exitCode, await reportFailure(error, terminal));
   }
 }
 

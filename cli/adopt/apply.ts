@@ -1,6 +1,5 @@
 // Implements `meshctl adopt --apply`, `--confirm` and `--undo`. This process only starts steps and
 // prints their outcome. The hosts and the server commit or undo each step without it.
-import { createInterface } from "node:readline/promises";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -25,6 +24,7 @@ const GRACE_MS = 90_000;
 export interface ApplyOptions extends Timing {
   /** If empty, the server's proposal is applied. */
   readonly files: readonly string[];
+  readonly recursive?: true | undefined;
   readonly isDryRun: boolean;
   readonly isApproved: boolean;
   /** Accounts that `isApproved` may grant although the mesh already uses them. */
@@ -34,11 +34,11 @@ export interface ApplyOptions extends Timing {
 export async function applySteps(
   client: ServerClient,
   terminal: Terminal,
-  { files, isDryRun, isApproved, sharedAccounts, ...timing }: ApplyOptions,
+  { files, recursive, isDryRun, isApproved, sharedAccounts, ...timing }: ApplyOptions,
 ): Promise<void> {
   const wanted =
     files.length > 0
-      ? (await readValidFiles(files, terminal)).resources
+      ? (await readValidFiles({ filename: files, recursive }, terminal)).resources
       : await proposed(client, terminal);
   const [{ resources }, { hosts }, grants] = await Promise.all([
     client.list({}),
@@ -54,7 +54,7 @@ export async function applySteps(
   const shared = warnOfShared(steps, new SharedAccounts(grants.hosts, resources), terminal);
   if (isDryRun) return;
   if (files.length === 0)
-    await (isApproved ? refuseShared(shared, sharedAccounts) : promptForApproval());
+    await (isApproved ? refuseShared(shared, sharedAccounts) : promptForApproval(terminal));
   terminal.err(
     `A step is undone within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt --confirm\` or \`--undo\` decides sooner.`,
   );
@@ -134,18 +134,14 @@ function planText(step: StepRequest): string {
  * Hosts wrote the observations, and a hostile host could claim any user's name. An operator must
  * therefore review the grants first.
  */
-async function promptForApproval(): Promise<void> {
-  if (process.stdin.isTTY !== true)
+async function promptForApproval(terminal: Terminal): Promise<void> {
+  if (terminal.confirm === undefined)
     throw usage(
       "nothing was changed: these steps need your approval",
       "add --yes; if you distrust a host, read `meshctl adopt > mesh.yaml` and apply that with -f",
     );
-  const lines = createInterface({ input: process.stdin, output: process.stderr });
-  const response = await lines.question(
-    "Callers that were not observed will be refused. Apply? [y/N] ",
-  );
-  lines.close();
-  if (!/^y(es)?$/i.test(response.trim())) throw new CommandFailure("nothing was changed");
+  if (!(await terminal.confirm("Callers that were not observed will be refused. Apply?")))
+    throw new CommandFailure("nothing was changed");
 }
 
 /** Prints a step's notes until it has ended. Tolerates a server restart. */

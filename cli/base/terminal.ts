@@ -12,6 +12,8 @@ export interface Terminal {
   readStdin(): Promise<string>;
   /** Prompts for a line without echo. If standard input is not a terminal, reads all of it. */
   readSecret(label: string): Promise<string>;
+  /** Prompts for yes or no. Absent: standard input or standard error is not a terminal. */
+  confirm?(question: string): Promise<boolean>;
   nowMs(): number;
   sleep(ms: number): Promise<void>;
 }
@@ -41,9 +43,20 @@ export function processTerminal(): Terminal {
     readSecret(label) {
       return stdin.isTTY === true ? typeSecret(label) : this.readStdin();
     },
+    ...(stdin.isTTY === true && stderr.isTTY === true && { confirm }),
     nowMs: () => Date.now(),
     sleep: (ms) => new Promise((resolve) => setTimeout(resolve, ms)),
   };
+}
+
+/** The end of the input counts as no. */
+async function confirm(question: string): Promise<boolean> {
+  const { stdin, stderr } = process;
+  const { createInterface } = await import("node:readline");
+  stderr.write(`${question} [y/N] `);
+  if (stdin.readableEnded) return false;
+  for await (const line of createInterface({ input: stdin })) return /^y(es)?$/i.test(line.trim());
+  return false;
 }
 
 const INTERRUPT = "\u0003";

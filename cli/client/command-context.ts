@@ -19,7 +19,7 @@ import { parseServerUrl } from "./server-connection.ts";
 export interface CommandContext {
   readonly terminal: Terminal;
   readonly programs: Programs;
-  /** For a command that succeeds but exits with a nonzero code, such as `diff`. */
+  /** For a command that succeeds but exits with a nonzero code, such as `diff`. A later failure exits with at least this code. */
   setExitCode(code: number): void;
 }
 
@@ -79,8 +79,14 @@ export const withOutput = (command: Command): Command =>
 
 export interface FileOptions {
   readonly filename: readonly string[];
+  readonly recursive?: true | undefined;
 }
 export const withFiles = (command: Command): Command =>
+  withFilenames(command).option(
+    "-R, --recursive",
+    "also read the subdirectories of each directory",
+  );
+export const withFilenames = (command: Command): Command =>
   command.addOption(
     new Option(
       "-f, --filename <path>",

@@ -28,7 +28,6 @@ import {
   type ApplyRequest,
   type ApplyResponse,
   type AuditResponse,
-  type DeleteResponse,
   type ExtendRequest,
   type ExtendResponse,
   type GrantRequest,
@@ -192,8 +191,7 @@ export class ServerClient {
     return this.#call("POST", "/v1/login", {});
   }
 
-  apply(documents: readonly ResourceDocument[], how: ApplyOptions = {}): Promise<ApplyResponse> {
-    const body: ApplyRequest = { documents };
+  apply(body: ApplyRequest, how: ApplyOptions = {}): Promise<ApplyResponse> {
     return this.#call("POST", `/v1/apply${applyQuery(how)}`, body);
   }
 
@@ -209,14 +207,6 @@ export class ServerClient {
   list(filter: ResourceFilter): Promise<ListResponse> {
     const query = new URLSearchParams({ ...filter }).toString();
     return this.#call("GET", `/v1/resources${query && `?${query}`}`);
-  }
-
-  delete(
-    { apiVersion, kind, metadata }: Omit<ResourceDocument, "spec">,
-    isForced = false,
-  ): Promise<DeleteResponse> {
-    const parts = [apiVersion, kind, metadata.namespace, metadata.name].map(encodeURIComponent);
-    return this.#call("DELETE", `/v1/resources/${parts.join("/")}${isForced ? "?force=1" : ""}`);
   }
 
   createToken(request: TokenRequest): Promise<TokenResponse> {
@@ -514,13 +504,19 @@ export class ServerClient {
   }
 }
 
-interface ApplyOptions {
+export interface ApplyOptions {
+  /** See ApplyResponse.planId. */
+  readonly planId?: string | undefined;
   readonly isDryRun?: boolean | undefined;
   readonly isForced?: boolean | undefined;
 }
 
-function applyQuery({ isDryRun, isForced }: ApplyOptions): string {
-  const query = [...(isDryRun ? ["dryRun=1"] : []), ...(isForced ? ["force=1"] : [])].join("&");
+function applyQuery({ planId, isDryRun, isForced }: ApplyOptions): string {
+  const query = [
+    ...(isDryRun ? ["dryRun=1"] : []),
+    ...(isForced ? ["force=1"] : []),
+    ...(planId ? [`planId=${planId}`] : []),
+  ].join("&");
   return query && `?${query}`;
 }
 

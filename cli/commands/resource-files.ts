@@ -1,47 +1,54 @@
-// Reads the resources of `-f`: files, directories (their .yaml, .yml and .json files, not
-// recursively) and `-` for standard input.
-import { readdirSync, readFileSync, statSync } from "node:fs";
-import { join } from "node:path";
+// Reads the resources of `-f`: files, directories and `-` for standard input.
+import { readFileSync } from "node:fs";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { codeOf } from "../../agent/base/errors.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
+import type { FileOptions } from "../client/command-context.ts";
 import { colours } from "../output/output.ts";
+import { FileListing } from "./file-listing.ts";
 
 export interface FromFiles {
   readonly resources: readonly ResourceDocument[];
   readonly problems: readonly Problem[];
+  readonly skippedDirectories: readonly string[];
   /** Adds file and line to a problem that concerns one of these resources. */
   locate(problem: Problem): Problem;
 }
 
 /** Reads all resources, and collects the problems of every file. */
-export async function readFiles(paths: readonly string[], terminal: Terminal): Promise<FromFiles> {
+export async function readFiles(
+  { filename: paths, recursive }: FileOptions,
+  terminal: Terminal,
+): Promise<FromFiles> {
   if (paths.length === 0) throw usage("which file?", "give -f FILE, -f DIRECTORY or -f -");
   const {
     readResources,
     findDuplicates: findTwice,
     locateProblem,
   } = await import("../../agent/api/read-yaml.ts");
+  const { files, warnings, skippedDirectories } = new FileListing(paths, recursive === true);
   const read = [];
-  for (const file of paths.flatMap(filesOf)) {
+  for (const file of files) {
     const text = file === "-" ? await terminal.readStdin() : readText(file);
     read.push(readResources(text, file === "-" ? "stdin" : file));
   }
   const resources = read.flatMap((r) => r.resources);
-  const problems = read.flatMap((r) => r.problems);
+  const problems = [...warnings, ...read.flatMap((r) => r.problems)];
   if (read.length > 1) problems.push(...findTwice(resources, "the given files"));
   const locations = new Map(read.flatMap((r) => [...r.locations]));
-  return { resources, problems, locate: (problem) => locateProblem(problem, locations) };
+  return {
+    resources,
+    problems,
+    skippedDirectories,
+    locate: (problem) => locateProblem(problem, locations),
+  };
 }
 
 /** Reads resources for sending. Prints all problems, and throws if any is an error. */
-export async function readValidFiles(
-  paths: readonly string[],
-  terminal: Terminal,
-): Promise<FromFiles> {
-  const read = await readFiles(paths, terminal);
+export async function readValidFiles(options: FileOptions, terminal: Terminal): Promise<FromFiles> {
+  const read = await readFiles(options, terminal);
   const { resources, problems } = read;
   await printProblems(problems, terminal);
   const errors = problems.filter((p) => p.severity === "error").length;
@@ -52,7 +59,7 @@ export async function readValidFiles(
     );
   if (resources.length === 0)
     throw new CommandFailure(
-      `no resources in ${paths.join(", ")}`,
+      `no resources in ${options.filename.join(", ")}`,
       "a resource has apiVersion, kind, metadata and spec; /usr/share/doc/ironmesh/docs/examples has some",
     );
   return read;
@@ -68,20 +75,6 @@ export async function printProblems(
   for (const problem of problems)
     terminal.err((problem.severity === "error" ? red : yellow)(problemText(problem)));
 }
-
-function filesOf(path: string): string[] {
-  if (path === "-" || !isDirectory(path)) return [path];
-  const files = readdirSync(path)
-    .filter((name) => /\.(?:ya?ml|json)$/.test(name))
-    .sort()
-    .map((name) => join(path, name))
-    .filter((file) => !isDirectory(file));
-  if (files.length === 0) throw new CommandFailure(`${path} holds no .yaml, .yml or .json file`);
-  return files;
-}
-
-const isDirectory = (path: string): boolean =>
-  statSync(path, { throwIfNoEntry: false })?.isDirectory() ?? false;
 
 export function readText(file: string): string {
   try {

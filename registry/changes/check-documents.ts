@@ -5,7 +5,7 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
 
-const DOCUMENTS_PER_APPLY_MAX = 20_000;
+export const DOCUMENTS_PER_APPLY_MAX = 20_000;
 /** Validation stops after this many errors, and lists no more warnings than this. */
 const PROBLEMS_MAX = 1_000;
 const TIME_SLICE_MS = 20;

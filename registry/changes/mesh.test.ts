@@ -95,7 +95,12 @@ test("apply does not report a policy as unchanged because of a stale replica", a
   const documents = [denyAll("none", "default")];
   await apply(documents);
   const stale = await store.state();
-  await mesh.remove(keyOf(stale.resources[0]?.document as ResourceDocument), "ann");
+  await mesh.apply({
+    documents: [],
+    delete: [keyOf(stale.resources[0]?.document as ResourceDocument)],
+    user: "ann",
+    isDryRun: false,
+  });
   spyOn(store, "state").mockResolvedValueOnce(stale);
   expect(await apply(documents)).toMatchObject({ value: { results: [{ change: "created" }] } });
 });
@@ -466,7 +471,12 @@ test("an address change whose store reply was lost is pushed on retry, and makes
 test("the audit records the operator and the change", async () => {
   await apply([workload("web", ["a"])]);
   const key = { apiVersion: "ironmesh.dev/v1", kind: "Workload", namespace: "default" };
-  await mesh.remove({ ...key, name: "web" }, "bob");
+  await mesh.apply({
+    documents: [],
+    delete: [{ ...key, name: "web" }],
+    user: "bob",
+    isDryRun: false,
+  });
   expect((await store.audit(2)).map(({ user, action }) => `${user}: ${action}`)).toEqual([
     "bob: delete Workload default/web",
     "ann: apply Workload default/web",
@@ -536,7 +546,9 @@ test("the oldest VirtualService keeps its host, regardless of names and of times
   expect(again.ok && again.value.results.map(({ change }) => change)).toEqual(["unchanged"]);
   const { apiVersion, kind } = rule("z-old", "1s");
   const key = { apiVersion, kind, namespace: "default", name: "z-old" };
-  expect((await mesh.remove(key, "ann")).ok).toBe(true);
+  expect(
+    (await mesh.apply({ documents: [], delete: [key], user: "ann", isDryRun: false })).ok,
+  ).toBe(true);
   expect(await takenBy("z-old")).toEqual(["default/a-new"]);
 });
 

@@ -50,6 +50,7 @@ import { DryCompiler } from "./dry-compile.ts";
 import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts";
 import { HostReports } from "./host-reports.ts";
 import { lint } from "./lint.ts";
+import { type DeletionRequest, planDeletions } from "./review/deletions.ts";
 import { revokeLeftHost, withRevocations } from "./revocation-changes.ts";
 import { type RecordedChange, type Sealing, sealEdits, undoStatus } from "./undo-log.ts";
 import { versionSkewProblems } from "./version-skew.ts";
@@ -70,12 +71,13 @@ export interface Refusal {
     | "agents_cannot_run"
     | "not_found"
     | "conflict"
+    | "plan_changed"
     | "forbidden"
     | "changed_since";
   readonly problems: readonly Problem[];
 }
 
-export interface ApplyRequest {
+export interface ApplyRequest extends DeletionRequest {
   readonly documents: readonly unknown[];
   readonly user: string;
   readonly isDryRun: boolean;
@@ -86,6 +88,8 @@ export interface ApplyRequest {
   readonly isForced?: boolean;
   /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
   readonly check?: EditCheck | undefined;
+  /** See ApplyResponse.planId. */
+  readonly planId?: string | undefined;
   readonly isByWriter?: boolean;
   /** Only then does the server fetch modules and start plug-ins. */
   readonly isByAdmin?: boolean;
@@ -190,11 +194,15 @@ export class Mesh {
       this.#change(request, (state) => {
         const undo = undoPlan(request.undoes, state);
         if (!undo.ok) return undo;
-        const { earlier, deleted, lines } = undo.value;
+        const deletions = planDeletions(request, documents, state);
+        if (!deletions.ok) return deletions;
+        const { earlier, lines } = undo.value;
+        const { members, warnings } = deletions.value;
+        const deleted = [...undo.value.deleted, ...deletions.value.deleted];
         const before = storedAs(state.resources, documents.map(keyOf));
         const nowMs = this.#deps.clock.wallMs();
         // A restored resource retains its creation time, which decides between conflicting rules.
-        const aged = withCreationTimes(documents, new Map([...earlier, ...before]), nowMs);
+        const aged = withCreationTimes(members, new Map([...earlier, ...before]), nowMs);
         const dated = withStatuses(aged, before, nowMs);
         const results: AppliedResource[] = dated.map((document) => ({
           ref: refOf(document),
@@ -218,7 +226,7 @@ export class Mesh {
         const titles = documents.map(titleOf);
         const change = { put, remove, putHosts: [], actions };
         const warned = refused.map((one): Problem => ({ ...one, severity: "warning" }));
-        const all = [...problems, ...warned, ...skewProblems];
+        const all = [...problems, ...warnings, ...warned, ...skewProblems];
         return ok({
           change,
           results,
@@ -240,25 +248,6 @@ export class Mesh {
   ): Promise<readonly Problem[]> {
     const checked = await this.apply({ ...options, documents, user: "", isDryRun: true });
     return checked.ok ? checked.value.warnings : checked.error.problems;
-  }
-
-  remove(
-    key: ResourceKey,
-    user: string,
-    check?: EditCheck,
-    isByWriter = false,
-  ): Promise<Result<ApplyResponse, Refusal>> {
-    return this.#serial.run(() =>
-      this.#change({ user, isDryRun: false, isByWriter }, (state) => {
-        const stored = state.resources.find((r) => keyText(keyOf(r.document)) === keyText(key));
-        if (stored === undefined) return err({ code: "not_found", problems: [] });
-        const edits = editsOf(state, [], [key]);
-        const refused = refusedEdits(check, edits, state);
-        if (refused.length > 0) return err({ code: "forbidden", problems: refused });
-        const change = { put: [], remove: [key], putHosts: [], actions: editLines(edits) };
-        return ok({ change, results: [], titles: [], problems: [] });
-      }),
-    );
   }
 
   /**

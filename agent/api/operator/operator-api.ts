@@ -15,10 +15,34 @@ export const OPERATOR_BODY_BYTES_MAX = 33_554_432;
 /**
  * POST /v1/apply, which is atomic. ?dryRun=1 reports the result without storing. 409
  * `agents_cannot_run` lists the hosts and the fields that they cannot enforce. ?force=1 stores the
- * change anyway.
+ * change anyway. DELETE /v1/resources/:apiVersion/:kind/:namespace/:name is short for one `delete`.
  */
 export interface ApplyRequest {
   readonly documents: readonly ResourceDocument[];
+  /** Resources to delete. 404 `not_found` if one is not stored, unless `ignoresNotFound` is set. */
+  readonly delete?:
+    | readonly Readonly<Record<"apiVersion" | "kind" | "namespace" | "name", string>>[]
+    | undefined;
+  readonly ignoresNotFound?: boolean | undefined;
+  /** Absent: each resource stays in its set. */
+  readonly applySet?: ApplySetRequest | undefined;
+}
+export interface ApplySetRequest {
+  /** The documents become members of this set. */
+  readonly name: string;
+  /** Deletes the other members. */
+  readonly prunes?: boolean | undefined;
+  /** Takes over members of other sets, which are otherwise errors. */
+  readonly forcesConflicts?: boolean | undefined;
+}
+/** A workload whose clients an ALLOW policy restricts before the change, and none after it. */
+export interface OpenedWorkload {
+  /** `NAMESPACE/NAME` */
+  readonly workload: string;
+  /** The ports of the app, or of the gateway. */
+  readonly ports: readonly number[];
+  /** The ports leave the mesh, because the change deletes them or their Workload. */
+  readonly isUndeclared: boolean;
 }
 export interface ApplyResponse {
   readonly epoch: number;
@@ -26,13 +50,19 @@ export interface ApplyResponse {
   readonly version: number;
   readonly results: readonly AppliedResource[];
   readonly warnings: readonly Problem[];
+  /** Only with ?dryRun=1 or ?planId=. Absent: none. */
+  readonly opened?: readonly OpenedWorkload[];
+  /**
+   * Only in a dry run: a digest of the deleted resources and of `opened`. A request with ?planId=
+   * fails with 409 `plan_changed` if its own digest differs.
+   */
+  readonly planId?: string;
   /** Only for a dry run that changes something. */
   readonly prediction?: Prediction | undefined;
 }
 export interface AppliedResource {
   /** See refOf in agent/api/resource.ts: `GROUP/KIND/NAMESPACE/NAME`. */
   readonly ref: string;
-  /** Only an undo deletes. */
   readonly change: "created" | "configured" | "unchanged" | "deleted";
 }
 
@@ -50,12 +80,6 @@ export interface ListResponse {
   readonly resources: readonly ResourceDocument[];
   /** With `?status=1`: the status of each Gateway API resource that has one, by refOf(). */
   readonly statuses?: Readonly<Record<string, GatewayApiStatus>>;
-}
-
-/** DELETE /v1/resources/:apiVersion/:kind/:namespace/:name, apiVersion URL-encoded; 404 `not_found` if it is not there. */
-export interface DeleteResponse {
-  readonly epoch: number;
-  readonly version: number;
 }
 
 /** DELETE /v1/hosts/:name; 404 `not_found` if there is no such host. */

@@ -35,6 +35,7 @@ const MODES = {
   observe: ["for", "host", "save", "admin", "stateDir"],
   apply: [
     "filename",
+    "recursive",
     "confirmWithin",
     "watch",
     "ignoreTraffic",
@@ -196,6 +197,7 @@ async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {
   const { applySteps } = await import("../../adopt/apply.ts");
   await applySteps(clientOf(cli, given), cli.terminal, {
     files: given.filename,
+    recursive: given.recursive,
     withinMs,
     watchMs,
     ignoresTraffic: given.ignoreTraffic === true,

@@ -1,59 +1,94 @@
-// Implements `meshctl diff`: compares resource files with the stored resources.
+// Implements `meshctl diff`: shows the result of a dry run of `meshctl apply`, line by line.
 import { withModuleDigests } from "../../../agent/api/extensions/plugin-resources.ts";
-import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
+import { applySetOf, withApplySet } from "../../../agent/api/operator/apply-set.ts";
+import { canonicalJson, refOf } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { lineDiff } from "../../../agent/base/format/line-diff.ts";
-import { EXIT_FAILED } from "../../base/failure.ts";
+import type { Terminal } from "../../base/terminal.ts";
+import { dryRunChange, printEffects, titleOfRef } from "../../change/change-flow.ts";
+import { type FileChangeOptions, readChange, withFileChange } from "../../change/file-change.ts";
 import {
   type AddCommand,
   type CommandContext,
-  clientOf,
-  type FileOptions,
-  type ServerOptions,
-  withFiles,
+  type OutputOptions,
+  withOutput,
   withServer,
 } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
-import { colours, yamlText } from "../../output/output.ts";
-import { readValidFiles } from "../resource-files.ts";
+import { cleanLines, colours, print, yamlText } from "../../output/output.ts";
 
-type DiffOptions = FileOptions & ServerOptions;
+type DiffOptions = FileChangeOptions & OutputOptions;
+
+interface ResourceDiff {
+  readonly ref: string;
+  readonly change: keyof typeof SUFFIXES;
+  readonly lines: readonly string[];
+}
+
+/** As in kubectl and diff(1). */
+const EXIT = { same: 0, different: 1, failed: 2 };
+const SUFFIXES = { created: " (new)", deleted: " (deleted)", configured: "" };
 
 export const addDiff: AddCommand = (program, cli) => {
   const command = program
     .command("diff")
     .summary("compare files with the stored resources")
     .description(
-      "Shows the changes that `meshctl apply` would make. Exits with 0 if there are none, and with 1 if there are changes or the command fails.",
+      "Shows the changes that `meshctl apply` would make, and their effects. Exits with 0 if there are none, and with 1 if there are changes. Exits with 2 if the command fails or the change is invalid.",
     )
     .action((options: DiffOptions) => diff(cli, options));
-  withServer(withFiles(command));
-  examples(command, "meshctl diff -f mesh/", "meshctl diff -f canary.yaml && echo up to date");
+  withServer(withOutput(withFileChange(command)));
+  examples(
+    command,
+    "meshctl diff -f canary.yaml && echo up to date",
+    "meshctl diff -f mesh/ -R --applyset mesh --prune -o json",
+  );
 };
 
 async function diff(cli: CommandContext, options: DiffOptions): Promise<void> {
   const { terminal } = cli;
-  const { resources: wanted } = await readValidFiles(options.filename, terminal);
-  const { resources } = await clientOf(cli, options).list({});
-  const stored = new Map(resources.map((doc) => [refOf(doc), undated(withModuleDigests(doc))]));
+  cli.setExitCode(EXIT.failed); // for any error below
+  const { client, change: request, resources } = await readChange(cli, options);
+  const plan = await dryRunChange(terminal, request);
+  const [wanted, stored] = [byRef(resources), byRef((await client.list({})).resources)];
+  const changes: ResourceDiff[] = [];
+  for (const { ref, change } of plan.results) {
+    if (change === "unchanged") continue;
+    const [before, written] = [stored.get(ref), wanted.get(ref)];
+    const after = written && withApplySet(written, options.applyset ?? applySetOf(before));
+    changes.push({ ref, change, lines: lineDiff(await textOf(before), await textOf(after)) });
+  }
+  if (options.output === "table") {
+    await printChanges(terminal, changes);
+  } else {
+    const { version, warnings, opened = [], prediction } = plan;
+    const result = { version, changes, opened, warnings, prediction };
+    await print(terminal, options.output, result, () => ({ columns: [], rows: [], empty: "" }));
+  }
+  printEffects(terminal, plan);
+  cli.setExitCode(changes.length === 0 ? EXIT.same : EXIT.different);
+}
+
+async function printChanges(terminal: Terminal, changes: readonly ResourceDiff[]): Promise<void> {
   const { red, green, bold } = await colours(terminal.isColour);
-  const paint = (line: string): string =>
-    line.startsWith("-") ? red(line) : line.startsWith("+") ? green(line) : line;
-  for (const doc of wanted.map((one) => withModuleDigests(one))) {
-    const before = stored.get(refOf(doc));
-    if (before !== undefined && canonicalJson(before) === canonicalJson(doc)) continue;
-    cli.setExitCode(EXIT_FAILED);
-    terminal.out(bold(`${titleOf(doc)}${before === undefined ? " (new)" : ""}`));
-    const lines = lineDiff(before === undefined ? "" : await sorted(before), await sorted(doc));
-    for (const line of lines) terminal.out(paint(line));
+  for (const { ref, change, lines } of changes) {
+    terminal.out(bold(`${titleOfRef(ref)}${SUFFIXES[change]}`));
+    for (const line of lines.map(cleanLines))
+      terminal.out(line.startsWith("-") ? red(line) : line.startsWith("+") ? green(line) : line);
   }
 }
 
-/** Drops creationTimestamp, which files cannot set. */
-const undated = ({ metadata, ...document }: ResourceDocument): ResourceDocument => {
-  const { creationTimestamp: _, ...others } = metadata;
-  return { ...document, metadata: others };
-};
+const byRef = (documents: readonly ResourceDocument[]) =>
+  new Map(documents.map((one) => [refOf(one), one]));
 
-/** YAML with a canonical field order, so that only meaningful differences show. */
-const sorted = (doc: ResourceDocument): Promise<string> => yamlText(JSON.parse(canonicalJson(doc)));
+/** YAML with a canonical field order, without the fields that files cannot set. */
+async function textOf(document: ResourceDocument | undefined): Promise<string> {
+  if (document === undefined) return "";
+  const {
+    apiVersion,
+    kind,
+    spec,
+    metadata: { creationTimestamp: _, ...metadata },
+  } = withModuleDigests(document);
+  return await yamlText(JSON.parse(canonicalJson({ apiVersion, kind, metadata, spec })));
+}

@@ -8,7 +8,7 @@ import {
   clientOf,
   type FileOptions,
   type ServerOptions,
-  withFiles,
+  withFilenames,
   withServer,
 } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
@@ -66,7 +66,7 @@ export const addImport: AddCommand = (program, cli) => {
         .default("yaml"),
     )
     .action((given: CommandOptions) => importConsul(cli, given));
-  withServer(withFiles(command));
+  withServer(withFilenames(command));
   examples(
     command,
     "meshctl import consul --server > from-consul.yaml",

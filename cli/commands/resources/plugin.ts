@@ -69,7 +69,7 @@ async function test(cli: CommandContext, file: string, options: TestOptions): Pr
     throw usage("--plugin-config is for a .wasm file", "write pluginConfig in the resource");
   const read = /\.(?:lua|wasm)$/.test(file)
     ? await wrapCode(file, options)
-    : await readFiles([file], terminal);
+    : await readFiles({ filename: [file] }, terminal);
   await printProblems(read.problems, terminal);
   if (read.problems.some(({ severity }) => severity === "error"))
     return cli.setExitCode(EXIT_FAILED);
@@ -120,7 +120,10 @@ async function printResults(
 }
 
 /** Wraps a script or a module in a TrafficExtension. */
-async function wrapCode(file: string, { pluginConfig = "{}" }: TestOptions): Promise<FromFiles> {
+async function wrapCode(
+  file: string,
+  { pluginConfig = "{}" }: TestOptions,
+): Promise<Omit<FromFiles, "skippedDirectories">> {
   const { checkResource } = await import("../../../agent/api/parse-resource.ts");
   const spec = file.endsWith(".lua")
     ? { lua: { inlineCode: readText(file) } }

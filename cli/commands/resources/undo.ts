@@ -1,10 +1,10 @@
 // Implements `meshctl undo`: reverts the resources of one audited change.
 import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
 import { usage } from "../../base/failure.ts";
+import { type Change, runChange } from "../../change/change-flow.ts";
+import { type ChangeOptions, withChangeOptions } from "../../change/change-options.ts";
 import { type AddCommand, clientOf, withOutput, withServer } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
-import { printProblems } from "../resource-files.ts";
-import { type ChangeOptions, showApplied, withChangeOptions } from "./apply.ts";
 
 export const addUndo: AddCommand = (program, cli) => {
   const command = program
@@ -18,9 +18,8 @@ export const addUndo: AddCommand = (program, cli) => {
       if (!CHANGE_ID.test(id))
         throw usage(`${JSON.stringify(id)} is not a version`, "`meshctl audit` lists the versions");
       const client = clientOf(cli, options);
-      const undone = await client.undo(id, { isDryRun: options.dryRun, isForced: options.force });
-      await printProblems(undone.warnings, cli.terminal);
-      await showApplied(cli, client, undone, options);
+      const change: Change = { is: "undo", send: (how) => client.undo(id, how) };
+      await runChange(cli.terminal, client, change, options);
     });
   withServer(withOutput(withChangeOptions(command)));
   examples(command, "meshctl undo 42 --dry-run", "meshctl undo 42 --wait");

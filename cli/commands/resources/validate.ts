@@ -39,7 +39,7 @@ export const addValidate: AddCommand = (program, cli) => {
 
 async function validate(cli: CommandContext, options: ValidateOptions): Promise<void> {
   const { terminal } = cli;
-  const { resources, problems: local, locate } = await readFiles(options.filename, terminal);
+  const { resources, problems: local, locate } = await readFiles(options, terminal);
   const problems: Problem[] = [...local];
   if (options.server === true && !hasErrors(problems))
     problems.push(...(await clientOf(cli, options).validate(resources)).problems.map(locate));

@@ -3,10 +3,10 @@
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import { APPLY_SET_NAME } from "../../../agent/api/operator/apply-set.ts";
 import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
 import {
   type ApplyResponse,
-  type DeleteResponse,
   type ListResponse,
   type LoginResponse,
   type MeshStatus,
@@ -23,6 +23,7 @@ import { escalationCheck } from "../../auth/escalation-check.ts";
 import { isUsable } from "../../auth/operator-access.ts";
 import { writerCheck } from "../../auth/writer-rules.ts";
 import { caWarningsOf } from "../../ca/ca-expiry.ts";
+import { DOCUMENTS_PER_APPLY_MAX } from "../../changes/check-documents.ts";
 import type { ApplyRequest, Refusal } from "../../changes/mesh.ts";
 import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
 import { WORK_MAX, WorkLimit } from "../../changes/work-limit.ts";
@@ -82,7 +83,19 @@ export interface OperatorRoutesDeps
   readonly others: OtherServers;
 }
 
-const applyBody = z.strictObject({ documents: z.array(z.unknown()) });
+const validateBody = z.strictObject({ documents: z.array(z.unknown()) });
+const [part, flag] = [z.string().max(253), z.boolean().optional()];
+const applyBody = validateBody.extend({
+  delete: z
+    .array(z.strictObject({ apiVersion: part, kind: part, namespace: part, name: part }))
+    .max(DOCUMENTS_PER_APPLY_MAX)
+    .optional(),
+  ignoresNotFound: flag,
+  applySet: z
+    .strictObject({ name: z.string().regex(APPLY_SET_NAME), prunes: flag, forcesConflicts: flag })
+    .optional(),
+});
+
 export function operatorRoutes(deps: OperatorRoutesDeps) {
   return new Hono<OperatorEnv>()
     .use("/v1/*", onlyOperators(deps))
@@ -165,7 +178,7 @@ async function withWorkLimit(
 async function applyAs(
   c: Context<OperatorEnv>,
   deps: OperatorRoutesDeps,
-  change: Pick<ApplyRequest, "documents" | "undoes" | "workLimit">,
+  change: Pick<ApplyRequest, keyof z.infer<typeof applyBody> | "undoes" | "workLimit">,
 ): Promise<Response> {
   const isDryRun = c.req.query("dryRun") === "1";
   const [user, roles] = [c.get("operator"), c.get("roles")];
@@ -181,6 +194,8 @@ async function applyAs(
     isForced,
     check,
     isByWriter,
+    planId: c.req.query("planId"),
+    prunedNamespaces: isByWriter ? writableNamespaces(roles) : undefined,
     isByAdmin: isAdmin(roles),
     ignoresProviderHeaders: !isAdmin(roles),
   });
@@ -222,7 +237,7 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
     .post("/v1/changes/:id/undo", (c) => undo(c, deps))
     .post("/v1/validate", bounded(OPERATOR_BODY_BYTES_MAX), (c) =>
       withWorkLimit(c, deps, async (workLimit) => {
-        const body = await readOperatorsBody(c, applyBody);
+        const body = await readOperatorsBody(c, validateBody);
         if (!body.ok) return body.error;
         const ignoresProviderHeaders = !isAdmin(c.get("roles"));
         const problems = await mesh.validate(body.value.documents, {
@@ -249,15 +264,9 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
       const more = c.req.query("status") === "1" ? await statusesFor(chosen, state, deps) : {};
       return c.json({ version, resources: visible, ...more } satisfies ListResponse);
     })
-    .delete("/v1/resources/:apiVersion/:kind/:namespace/:name", async (c) => {
-      const roles = c.get("roles");
-      const isUnchecked = isAdmin(roles) && c.req.query("force") === "1";
-      const check = isUnchecked ? undefined : await checkFor(roles, deps);
-      const removed = await mesh.remove(c.req.param(), c.get("operator"), check, !isAdmin(roles));
-      if (!removed.ok) return refuseChange(c, removed.error);
-      const { epoch, version } = removed.value;
-      return c.json({ epoch, version } satisfies DeleteResponse);
-    });
+    .delete("/v1/resources/:apiVersion/:kind/:namespace/:name", (c) =>
+      applyAs(c, deps, { documents: [], delete: [c.req.param()] }),
+    );
 }
 
 async function statusesFor(
@@ -349,6 +358,12 @@ function errorResponseOf({
       return [404, code, "there is no such resource: see `meshctl get all`"];
     case "changed_since":
       return [409, code, "nothing was undone: undo the later changes first, the newest first"];
+    case "plan_changed":
+      return [
+        409,
+        code,
+        "nothing was changed: the deletions or the opened workloads differ from the dry run. Run the command again",
+      ];
     case "conflict":
       return [409, code, "conflict with concurrent changes to the mesh: try again"];
   }

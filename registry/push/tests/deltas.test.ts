@@ -172,7 +172,14 @@ test("a rule gets a warning that another rule has its host, even if that host is
 test("a second policy for the whole mesh gets its warning while no host runs a Workload", async () => {
   const policy = (name: string) =>
     documentOf("security.istio.io/v1/PeerAuthentication", `istio-system/${name}`, {});
-  expect(await world.mesh.remove(keyOf(WEB as ResourceDocument), "ann")).toMatchObject({
+  expect(
+    await world.mesh.apply({
+      documents: [],
+      delete: [keyOf(WEB as ResourceDocument)],
+      user: "ann",
+      isDryRun: false,
+    }),
+  ).toMatchObject({
     ok: true,
   });
   await apply(policy("first"));

@@ -221,7 +221,16 @@ async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promis
     if (document.metadata.name === "filler") return false;
     const removal = { put: [], remove: [keyOf(document)], putHosts: [], actions: ["remove"] };
     const expected = await oracle.mesh.change({ user: "ann", isDryRun: true }, () => removal);
-    expect(verdictOf(await mesh.remove(keyOf(document), "ann"))).toEqual(verdictOf(expected));
+    expect(
+      verdictOf(
+        await mesh.apply({
+          documents: [],
+          delete: [keyOf(document)],
+          user: "ann",
+          isDryRun: false,
+        }),
+      ),
+    ).toEqual(verdictOf(expected));
   } else if (kind === "host") {
     const labels = configureHost(host, () => ({ labels: { zone: pick("a", "b") } }));
     const address = setHostAddress(host, `10.0.${pick(1, 2)}.${HOSTS.indexOf(host)}`);

@@ -42,7 +42,7 @@ const took: number[] = [];
 for (let round = 0; round < rounds; round++) {
   await setTimeout(REST_MS);
   const startedMs = performance.now();
-  const { version } = await client.apply([change(round)]);
+  const { version } = await client.apply({ documents: [change(round)] });
   await untilAcked(version);
   took.push(performance.now() - startedMs);
 }

@@ -43,11 +43,14 @@ export async function meshctl(
     programs = {},
     isColour = false,
     user,
+    confirm,
   }: {
     env?: Record<string, string>;
     stdin?: string;
     programs?: Partial<Programs>;
     isColour?: boolean;
+    /** Simulates a terminal. */
+    confirm?: Terminal["confirm"];
     /**
      * Simulates the user: runs at a prompt and instead of each sleep. `printed` is standard error
      * so far.
@@ -64,6 +67,7 @@ export async function meshctl(
     env: { IRONMESH_ADMIN_SOCKET: "/nonexistent/admin.sock", ...env },
     readStdin: () => Promise.resolve(stdin),
     readSecret: () => user?.type(lines.err.join("\n")) ?? Promise.resolve(stdin),
+    ...(confirm && { confirm }),
     nowMs: () => Date.now(),
     sleep: (ms) =>
       user?.wait(lines.err.join("\n")) ?? new Promise((resolve) => setTimeout(resolve, ms)),

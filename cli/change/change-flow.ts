@@ -1,0 +1,138 @@
+// The flow that `apply`, `delete`, `undo` and `diff` share: dry-run the change on the server, print
+// its effects, prompt for confirmation, then commit. `diff` stops after the dry run.
+import type { ApplyResponse, OpenedWorkload } from "../../agent/api/operator/operator-api.ts";
+import { breaksLiveCalls } from "../../agent/api/operator/prediction.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import { CommandFailure } from "../base/failure.ts";
+import type { Terminal } from "../base/terminal.ts";
+import { type ApplyOptions, Refusal, type ServerClient } from "../client/server-client.ts";
+import { DISCONNECTED_TEXT, waitForAgents } from "../client/wait-for-agents.ts";
+import { printProblems } from "../commands/resource-files.ts";
+import { clean, print, type Table } from "../output/output.ts";
+import { predictionLines } from "../output/prediction-text.ts";
+import type { ChangeOptions } from "./change-options.ts";
+
+const DEFAULT_WAIT_MS = 30_000;
+
+export interface Change {
+  /** `delete` and `prune` open no workload without confirmation. `prune` also lists its deletions. */
+  readonly is: "apply" | "undo" | "delete" | "prune";
+  /** Sends the request: once as a dry run, and once to commit it. */
+  send(how: ApplyOptions): Promise<ApplyResponse>;
+  /** Adds file and line to a problem. */
+  locate?(problem: Problem): Problem;
+  /** Default: one row for each resource. */
+  table?(response: ApplyResponse): Table;
+}
+
+/** Throws a CommandFailure if the server rejects the change, or the operator does not confirm it. */
+export async function runChange(
+  terminal: Terminal,
+  client: ServerClient,
+  change: Change,
+  options: ChangeOptions,
+): Promise<void> {
+  const isForced = options.force === true;
+  const plan = await dryRunChange(terminal, change, isForced);
+  if (options.dryRun === true) {
+    await print(terminal, options.output, plan, () => tableOf(plan, " (dry run)"));
+    return printEffects(terminal, plan);
+  }
+  await confirmChange(terminal, change, plan, options);
+  const applied = await send(terminal, change, { isForced, planId: plan.planId }, plan.warnings);
+  const result = { ...applied, prediction: plan.prediction };
+  await print(terminal, options.output, result, () => change.table?.(applied) ?? tableOf(applied));
+  if (options.wait !== undefined)
+    await awaitAgents(terminal, client, applied.version, options.wait);
+}
+
+/** Runs the change on the server without storing it, and prints its warnings. */
+export const dryRunChange = (terminal: Terminal, change: Change, isForced = false) =>
+  send(terminal, change, { isDryRun: true, isForced }, []);
+
+/** Prints the predicted effect on traffic, and the workloads that become open, to standard error. */
+export function printEffects(terminal: Terminal, { prediction, opened = [] }: ApplyResponse): void {
+  for (const line of prediction ? predictionLines(prediction) : []) terminal.err(line);
+  for (const one of opened) terminal.err(`warning: ${clean(openedText(one))}`);
+}
+
+function openedText({ workload, ports, isUndeclared }: OpenedWorkload): string {
+  const where = `${ports.length === 1 ? "port" : "ports"} ${ports.join(", ")}`;
+  return isUndeclared
+    ? `workload ${workload} becomes open: it no longer declares ${where}, so its policies no longer apply there`
+    : `workload ${workload} becomes open: no ALLOW policy restricts the clients of ${where}`;
+}
+
+async function send(
+  terminal: Terminal,
+  { send: request, locate = (problem) => problem }: Change,
+  how: ApplyOptions,
+  printed: readonly Problem[],
+): Promise<ApplyResponse> {
+  const response = await request(how).catch((error: unknown) => {
+    throw error instanceof Refusal ? error.located(locate) : error;
+  });
+  const known = new Set(printed.map((one) => JSON.stringify(one)));
+  const fresh = response.warnings.filter((one) => !known.has(JSON.stringify(one)));
+  await printProblems(fresh.map(locate), terminal);
+  return response;
+}
+
+async function confirmChange(
+  terminal: Terminal,
+  { is }: Change,
+  plan: ApplyResponse,
+  { yes }: ChangeOptions,
+): Promise<void> {
+  const risks = risksOf(is, plan);
+  for (const { ref, change } of risks.length > 0 ? plan.results : [])
+    if (change !== "unchanged") terminal.err(clean(`${titleOfRef(ref)} will be ${change}`));
+  printEffects(terminal, plan);
+  if (risks.length === 0 || yes === true) return;
+  if (terminal.confirm !== undefined) {
+    if (!(await terminal.confirm(`This change ${risks.join(" and ")}. Continue?`)))
+      throw new CommandFailure("nothing was changed");
+  } else if (plan.opened !== undefined && (is === "delete" || is === "prune"))
+    throw new CommandFailure(
+      "nothing was changed: this change opens workloads to all clients",
+      "keep an ALLOW policy for them, or confirm the change with --yes",
+    );
+}
+
+function risksOf(is: Change["is"], plan: ApplyResponse): string[] {
+  const prunes = is === "prune" && plan.results.some(({ change }) => change === "deleted");
+  return [
+    ...(prunes ? ["deletes resources"] : []),
+    ...(plan.opened ? ["opens workloads to all clients"] : []),
+    ...(plan.prediction && breaksLiveCalls(plan.prediction) ? ["breaks live calls"] : []),
+  ];
+}
+
+async function awaitAgents(
+  terminal: Terminal,
+  client: ServerClient,
+  version: number,
+  wait: number | true,
+): Promise<void> {
+  const timeoutMs = wait === true ? DEFAULT_WAIT_MS : wait;
+  const { agents, tookMs, disconnected, missing } = await waitForAgents(
+    client,
+    version,
+    timeoutMs,
+    terminal,
+  );
+  terminal.err(
+    `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${version} after ${tookMs} ms`,
+  );
+  for (const text of missing) terminal.err(`warning: ${clean(text)}`);
+  if (disconnected.length > 0) terminal.err(`${DISCONNECTED_TEXT}: ${disconnected.join(", ")}`);
+}
+
+/** Turns `GROUP/KIND/NAMESPACE/NAME` into `KIND NAMESPACE/NAME`. */
+export const titleOfRef = (ref: string): string => ref.replace(/^[^/]*\/([^/]*)\//, "$1 ");
+
+const tableOf = ({ results }: ApplyResponse, suffix = ""): Table => ({
+  columns: ["kind", "namespace", "name", "change"],
+  rows: results.map(({ ref, change }) => [...ref.split("/").slice(1), `${change}${suffix}`]),
+  empty: "nothing to do",
+});

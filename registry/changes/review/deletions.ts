@@ -1,0 +1,123 @@
+// Computes the resources that an apply deletes, and the ApplySet of those that it stores (ADR 131).
+// Pure: Mesh runs it on the state that it is about to change.
+import { createHash } from "node:crypto";
+import { APPLY_SET, applySetOf, withApplySet } from "../../../agent/api/operator/apply-set.ts";
+import type { ApplyRequest, OpenedWorkload } from "../../../agent/api/operator/operator-api.ts";
+import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
+import { storedAs } from "../../model/edits.ts";
+import { keyOf, keyText, type MeshState, type ResourceKey } from "../../store/store.ts";
+
+export interface DeletionRequest
+  extends Pick<ApplyRequest, "delete" | "ignoresNotFound" | "applySet"> {
+  /** A writer's namespaces. Absent: a prune covers all namespaces. */
+  readonly prunedNamespaces?: readonly string[] | undefined;
+  /** An undo restores the earlier membership. */
+  readonly undoes?: unknown;
+}
+
+interface Deletions {
+  /** The request's documents, each with its ApplySet. */
+  readonly members: readonly ResourceDocument[];
+  readonly deleted: readonly ResourceDocument[];
+  readonly warnings: readonly Problem[];
+}
+interface Rejection {
+  readonly code: "invalid_resource" | "not_found";
+  readonly problems: readonly Problem[];
+}
+
+export function planDeletions(
+  request: DeletionRequest,
+  documents: readonly ResourceDocument[],
+  { resources }: MeshState,
+): Result<Deletions, Rejection> {
+  if (request.undoes !== undefined) return ok({ members: documents, deleted: [], warnings: [] });
+  const { applySet, delete: keys = [], prunedNamespaces } = request;
+  const stored = storedAs(resources, [...documents.map(keyOf), ...keys]);
+  const missing = request.ignoresNotFound ? [] : keys.filter((key) => !stored.has(keyText(key)));
+  if (missing.length > 0) return err({ code: "not_found", problems: missing.map(notStored) });
+  const applied = new Set(documents.map(refOf));
+  const deleted = new Set(keys.flatMap((key) => stored.get(keyText(key)) ?? []));
+  const problems = documents.flatMap(
+    (one) => membershipProblem(one, stored.get(refOf(one)), request) ?? [],
+  );
+  for (const one of deleted)
+    if (applied.has(refOf(one)))
+      problems.push(problem(one, "is both applied and deleted", "error"));
+  if (applySet?.prunes === true && documents.length === 0) problems.push(EMPTY_INPUT);
+  for (const one of prunable(request, resources, applied)) {
+    // An error would let any writer block the prune, by adding its own resource to the set.
+    if (prunedNamespaces?.includes(one.metadata.namespace) === false)
+      problems.push(problem(one, "is not pruned: your roles do not cover its namespace"));
+    else deleted.add(one);
+  }
+  if (problems.some(({ severity }) => severity === "error"))
+    return err({ code: "invalid_resource", problems });
+  const members = documents.map((one) =>
+    withApplySet(one, applySet?.name ?? applySetOf(stored.get(refOf(one)))),
+  );
+  return ok({ members, deleted: [...deleted], warnings: problems });
+}
+
+const prunable = (
+  { applySet }: DeletionRequest,
+  resources: MeshState["resources"],
+  applied: ReadonlySet<string>,
+) =>
+  applySet?.prunes === true
+    ? resources
+        .map(({ document }) => document)
+        .filter((one) => applySetOf(one) === applySet.name && !applied.has(refOf(one)))
+    : [];
+
+/** See ApplyResponse.planId. */
+export const planIdOf = (
+  remove: readonly ResourceKey[],
+  opened: readonly OpenedWorkload[],
+): string =>
+  createHash("sha256")
+    .update(JSON.stringify([remove.map(keyText), opened]))
+    .digest("hex");
+
+function membershipProblem(
+  document: ResourceDocument,
+  stored: ResourceDocument | undefined,
+  { applySet }: DeletionRequest,
+): Problem | undefined {
+  const [owner, written] = [applySetOf(stored), applySetOf(document)];
+  if (owner !== undefined && applySet !== undefined && applySet.name !== owner)
+    return applySet.forcesConflicts === true
+      ? problem(document, `moves from the ApplySet ${owner} to ${applySet.name}`)
+      : problem(
+          document,
+          `belongs to the ApplySet ${owner}: remove it from these files, or move it with --force-conflicts`,
+          "error",
+        );
+  if (written !== undefined && written !== (applySet?.name ?? owner))
+    return problem(document, `has the annotation ${APPLY_SET}, which is not used: give --applyset`);
+  if (owner === undefined || applySet !== undefined) return undefined;
+  return canonicalJson(stored?.spec) === canonicalJson(document.spec)
+    ? undefined
+    : problem(
+        document,
+        `belongs to the ApplySet ${owner}, whose next apply overwrites this change`,
+      );
+}
+
+const problem = (
+  document: Pick<ResourceDocument, "kind" | "metadata">,
+  reason: string,
+  severity: Problem["severity"] = "warning",
+): Problem => ({ document: titleOf(document), path: "", reason, severity });
+
+const notStored = ({ kind, namespace, name }: ResourceKey): Problem =>
+  problem({ kind, metadata: { namespace, name } }, "is not stored", "error");
+
+const EMPTY_INPUT: Problem = {
+  path: "",
+  reason:
+    "a prune without resources would delete the whole ApplySet: use `meshctl delete` for that",
+  severity: "error",
+};
