@@ -123,10 +123,12 @@ export class ConsulClient {
     const pool = { keepAlive: true, maxSockets: SOCKETS_MAX, ...ca };
     const agent = this.#agents.get(caPem) ?? new (secure ? HttpsAgent : HttpAgent)(pool);
     this.#agents.set(caPem, agent);
-    const defaults = token === undefined ? {} : { defaults: { token } };
+    // In its default mode, a restarted Consul answers while it replays its log, and so returns any
+    // earlier state: a deleted policy, or a catalog without a service.
+    const defaults = { consistent: true, ...(token === undefined ? {} : { token }) };
     return {
       credentials,
-      consul: new Consul({ host: hostname, port, secure, agent, ...defaults, ...ca }),
+      consul: new Consul({ host: hostname, port, secure, agent, defaults, ...ca }),
     };
   }
 

@@ -12,6 +12,7 @@ import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
+import { ConsulClient } from "../consul/client.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 
 const TRUST_DOMAIN = "mesh.test";
@@ -265,9 +266,21 @@ test("a Consul instance under a declared service's name gets no traffic", async 
   expect(endpoints.get("pay.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.1"]);
 });
 
-test("a Consul that restarts removes no instance from the mesh", async () => {
+test("a Consul that restarts returns no earlier state, and removes no instance from the mesh", async () => {
+  const client = new ConsulClient({ url: consul.url });
+  for (let i = 1; i <= 200; i++) await client.putKey("counter", `${i}`);
   await consul.kill();
+  const reads = [
+    async () => (await client.getKey("counter")).value?.value,
+    async () => (await client.getKeys(["counter"])).get("counter"),
+  ];
+  // Many reads wait for the leader, so that some arrive while it replays its log.
+  const firstValues = Array.from({ length: 30 }, () => reads)
+    .flat()
+    .map((read) => until("a response", () => read().then(String, () => undefined)));
   await consul.resume();
+  expect(new Set(await Promise.all(firstValues))).toEqual(new Set(["200"]));
+  client.close();
   await register("after", "after-1", "10.0.0.13", 1);
   await untilEndpoints("after.default.mesh", "10.0.0.13");
   expect(endpoints.get("sign.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.12"]);
