@@ -9,6 +9,7 @@ import { hostShareOf, hostsQuery } from "./dashboard/views/host-share.ts";
 import { minuteQuery, shareRoutes, topic } from "./http/peers.ts";
 import { confirmationsQuery } from "./http/revocation/routes.ts";
 import { createApp } from "./http/routes/app.ts";
+import { ownStatusOf } from "./http/servers/routes.ts";
 import { metricsRoutes } from "./metrics/routes.ts";
 import {
   capabilitiesShareOf,
@@ -42,6 +43,7 @@ function topicsOf(deps: RoutesDeps) {
   return {
     ...recorderTopics(deps),
     hosts: topic(hostsQuery, ({ only }) => hostShareOf(deps, only)),
+    server: async () => ownStatusOf(deps),
     statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, deps)),
     revocations: topic(confirmationsQuery, (position) => revocations.confirmationsAt(position)),
     session: topic(liveQuery, ({ host }) => meshSessions.liveHere(host)),

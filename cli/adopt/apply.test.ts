@@ -13,7 +13,12 @@ spec: { hosts: [new], serviceAccount: vault, process: { user: vault } }`;
 
 test("--yes grants an account that another host holds only if the operator names it", async () => {
   const client = {
-    proposal: async () => ({ workloads: [{}], observed: [], yaml }),
+    proposal: async () => ({
+      workloads: [{ account: "vault" }],
+      separated: [],
+      observed: [],
+      yaml,
+    }),
     list: async () => ({ resources: [] }),
     status: async () => ({ hosts: [{ name: "new", isConnected: true }] }),
     grants: async () => ({ hosts: [{ host: "old", serviceAccounts: ["default/vault"] }] }),
@@ -34,7 +39,8 @@ test("--yes grants an account that another host holds only if the operator names
       watchMs: 1_000,
       ignoresTraffic: false,
     });
-  await expect(apply("other")).rejects.toThrow("--yes does not grant accounts");
+  await expect(apply("valut")).rejects.toThrow("has no user or container valut");
+  await expect(apply()).rejects.toThrow("--yes does not grant accounts");
   expect(errorLines).toEqual([
     "warning: new would get the account default/vault, which is used by host old",
   ]);
@@ -42,7 +48,10 @@ test("--yes grants an account that another host holds only if the operator names
 });
 
 test("--share-accounts is rejected where it would have no effect", async () => {
-  for (const more of [[], ["--yes", "-f", "mesh.yaml"]]) {
+  for (const more of [
+    ["-f", "mesh.yaml"],
+    ["--yes", "-f", "mesh.yaml"],
+  ]) {
     const { err } = await meshctl(["adopt", "--apply", "--share-accounts", "vault", ...more]);
     expect(err).toContain("--share-accounts has no effect");
   }

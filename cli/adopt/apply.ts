@@ -1,5 +1,8 @@
 // Implements `meshctl adopt --apply`, `--confirm` and `--undo`. This process only starts steps and
 // prints their outcome. The hosts and the server commit or undo each step without it.
+
+import type { ProposedWorkload } from "../../agent/api/operator/proposal.ts";
+
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -9,6 +12,7 @@ import {
   type StepView,
   stepTitle,
 } from "../../agent/api/session/adoption.ts";
+import { separatedText } from "../../agent/policy/adopt/accounts.ts";
 import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
@@ -27,7 +31,7 @@ export interface ApplyOptions extends Timing {
   readonly recursive?: true | undefined;
   readonly isDryRun: boolean;
   readonly isApproved: boolean;
-  /** Accounts that `isApproved` may grant although the mesh already uses them. */
+  /** Names that are one account on all hosts. `isApproved` may grant them although the mesh uses them. */
   readonly sharedAccounts: readonly string[];
 }
 
@@ -39,7 +43,7 @@ export async function applySteps(
   const wanted =
     files.length > 0
       ? (await readValidFiles({ filename: files, recursive }, terminal)).resources
-      : await proposed(client, terminal);
+      : await proposed(client, terminal, sharedAccounts);
   const [{ resources }, { hosts }, grants] = await Promise.all([
     client.list({}),
     client.status(),
@@ -81,8 +85,10 @@ export async function applySteps(
 async function proposed(
   client: ServerClient,
   terminal: Terminal,
+  sharedAccounts: readonly string[],
 ): Promise<readonly ResourceDocument[]> {
-  const { workloads, observed, yaml } = await client.proposal();
+  const { workloads, observed, separated, yaml } = await client.proposal(sharedAccounts);
+  refuseUnusedNames(sharedAccounts, workloads);
   if (workloads.length === 0)
     throw new CommandFailure(
       observed.length === 0 ? "no host has sent an observation" : "the proposal has no Workload",
@@ -97,7 +103,21 @@ async function proposed(
     );
   for (const { host, from, until } of observed)
     terminal.err(`observed ${host}: ${from} to ${until}`);
+  for (const one of separated) terminal.err(separatedText(one));
   return resources;
+}
+
+/** Throws if a name of `--share-accounts` is not among the proposed accounts, as with a typo. */
+export function refuseUnusedNames(
+  names: readonly string[],
+  workloads: readonly ProposedWorkload[],
+): void {
+  const unused = names.filter((name) => !workloads.some(({ account }) => account === name));
+  if (unused.length > 0)
+    throw usage(
+      `--share-accounts: the proposal has no user or container ${unused.join(", ")}`,
+      "`meshctl adopt` prints the names that several hosts have",
+    );
 }
 
 /** Returns the names of the accounts that it warned of. */
@@ -119,7 +139,7 @@ function refuseShared(shared: readonly string[], allowed: readonly string[]): vo
   if (shared.every((one) => allowed.includes(one))) return;
   throw usage(
     "nothing was changed: --yes does not grant accounts that the mesh already uses",
-    `a host can claim any user's name; if you trust these hosts, add --share-accounts ${shared.join(",")}`,
+    `a host can claim any user's name; if you trust these hosts, add --share-accounts ${[...new Set([...allowed, ...shared])].join(",")}`,
   );
 }
 

@@ -78,7 +78,15 @@ test.each<[string, TrafficRow[], TrafficRow[], string | undefined]>([
   expect(found).toEqual(rise === undefined ? [] : [expect.stringContaining(rise)]);
 });
 
-type Behaviour = "healthy" | "failing" | "idle" | "silent" | "crashing" | "irreversible";
+type Behaviour =
+  | "healthy"
+  | "failing"
+  | "idle"
+  | "silent"
+  | "crashing"
+  | "irreversible"
+  | "reconnecting"
+  | "offline";
 
 /**
  * Runs the command on hosts a, b and c, whose new build behaves as given. Returns its failure and
@@ -134,8 +142,11 @@ async function upgrade(
     isDryRun: false,
     ...more,
   };
+  const isAbsent = (host: string): boolean =>
+    behaviours[host] === "offline" || (behaviours[host] === "reconnecting" && nowMs < 5_000);
   const clientOf = (server?: number): CanaryDeps["client"] => {
     const has = (host: string): boolean =>
+      !isAbsent(host) &&
       [undefined, host === "a" && states[host] === "old" ? 0 : 1].includes(server);
     const sendOrder = (host: string, order: UpgradeOrder = { action: "report" }): HostUpgrade =>
       has(host) ? obey(host, order) : { host, services: [], error: NOT_CONNECTED };
@@ -150,21 +161,30 @@ async function upgrade(
       }),
     };
   };
+  let lastLine = "";
   const failure = await runCanary(plan, {
     terminal: {
-      out() {},
+      out(line) {
+        lastLine = line;
+      },
       nowMs: () => nowMs,
       sleep: async (ms) => {
         nowMs += ms;
       },
     },
     client: servers === undefined ? clientOf() : severalServers(servers.map(clientOf)),
-  }).catch((cause: Error & { hint: string }) => `${cause.message}\n${cause.hint}`);
+  }).catch((cause: Error & { hint: string }) => `${lastLine}\n${cause.message}\n${cause.hint}`);
   return [failure, Object.values(states).join()];
 }
 
 test.each<[Record<string, Behaviour>, string | undefined, string]>([
   [{ c: "idle" }, undefined, "kept,kept,kept"],
+  [{ b: "reconnecting" }, undefined, "kept,kept,kept"],
+  [
+    { b: "offline" },
+    "2 of 3 hosts run the new build\nthe upgrade is incomplete: it skipped b",
+    "kept,old,kept",
+  ],
   [{ a: "failing" }, "rose from 0.0% to 20.0%", "old,old,old"],
   [{ b: "failing" }, "b: inbound calls", "kept,old,old"],
   [{ a: "idle" }, "inconclusive", "old,old,old"],
@@ -212,9 +232,9 @@ test("an upgrade finds every server at one of its URLs, and does not start if on
   const find = (servers: string[][]) => {
     const at = (url: string) =>
       ({
-        async upgradeServers() {
+        async servers() {
           if (url.endsWith("down")) throw new CommandFailure("connection refused", "");
-          return { server: url[0], servers };
+          return { server: url[0], servers: servers.map((urls) => ({ urls })) };
         },
         async upgrades() {
           asked.push(url);

@@ -1,6 +1,10 @@
 // Implements `meshctl upgrade --canary`: finds the hosts with an installed build that is not
 // running, and upgrades them in waves (ADR 74).
-import { type HostUpgrade, TRAFFIC_WINDOW_SECONDS_MAX } from "../../agent/api/session/upgrades.ts";
+import {
+  type HostUpgrade,
+  NOT_CONNECTED,
+  TRAFFIC_WINDOW_SECONDS_MAX,
+} from "../../agent/api/session/upgrades.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { clean, shortDuration } from "../output/output.ts";
 import { type CanaryDeps, type CanaryLimits, CanaryWave } from "./canary-wave.ts";
@@ -12,11 +16,17 @@ export interface CanaryPlan extends WaveLimits, CanaryLimits {
 }
 
 const NAMES_MAX = 12;
+/** Agents replace their sessions routinely, and move to another server within seconds. */
+const RECONNECT_WITHIN_MS = 15_000;
+const RECONNECT_POLL_MS = 1_000;
 
-/** Throws a CommandFailure at the first wave that fails. That wave reverts; earlier waves keep the new build. */
+/**
+ * Throws a CommandFailure at the first wave that fails. That wave reverts; earlier waves keep the
+ * new build. Also throws at the end if hosts were skipped.
+ */
 export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<void> {
-  const { terminal, client } = deps;
-  const { hosts } = await client.upgrades();
+  const { terminal } = deps;
+  const hosts = await afterReconnects(deps);
   refuseRunningCanary(hosts);
   const candidates = await candidatesOf(hosts, deps);
   const unknown = plan.canaries?.filter((name) => !candidates.some(({ host }) => host === name));
@@ -26,6 +36,7 @@ export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<voi
       "`meshctl upgrade --canary --dry-run` lists the hosts that can",
     );
   if (candidates.length === 0) {
+    refuseSkipped(plan, hosts, []);
     terminal.out("nothing to upgrade: no reachable host has a build installed that is not running");
     return;
   }
@@ -33,6 +44,7 @@ export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<voi
   const planned = new Set(waves.flat());
   const untried = candidates.filter((one) => !planned.has(one));
   if (untried.length > 0) terminal.out(`skipped ${namesOf(untried)}: no canary has their build`);
+  const total = hosts.filter((one) => !isCurrent(one)).length;
   let upgraded = 0;
   for (const [at, wave] of waves.slice(0, plan.stopsAfterCanaries ? 1 : undefined).entries()) {
     const builds = [...new Set(wave.map(({ build }) => build))].join(", ");
@@ -42,8 +54,44 @@ export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<voi
     // Only the canaries must have traffic: an idle host is upgraded on their evidence.
     await new CanaryWave(wave, { ...plan, callsMin: at === 0 ? plan.callsMin : 0 }, deps).run();
     upgraded += wave.length;
-    terminal.out(`  confirmed: ${upgraded} of ${candidates.length} hosts run the new build`);
+    terminal.out(`  confirmed: ${upgraded} of ${total} hosts run the new build`);
   }
+  refuseSkipped(plan, hosts, [...planned]);
+}
+
+/** Returns all hosts, once they are connected or RECONNECT_WITHIN_MS has passed. */
+async function afterReconnects({ client, terminal }: CanaryDeps): Promise<readonly HostUpgrade[]> {
+  const hosts = new Map((await client.upgrades()).hosts.map((one) => [one.host, one]));
+  const absent = () => [...hosts.values()].filter(({ error }) => error === NOT_CONNECTED);
+  if (absent().length > 0)
+    terminal.out(
+      `waiting up to ${shortDuration(RECONNECT_WITHIN_MS)} for ${namesOf(absent())} to connect`,
+    );
+  const untilMs = terminal.nowMs() + RECONNECT_WITHIN_MS;
+  while (absent().length > 0 && terminal.nowMs() < untilMs) {
+    await terminal.sleep(RECONNECT_POLL_MS);
+    const orders = absent().map(({ host }) => ({ host, order: { action: "report" as const } }));
+    for (const one of (await client.orderUpgrades({ orders })).hosts) hosts.set(one.host, one);
+  }
+  return [...hosts.values()];
+}
+
+const isCurrent = ({ report }: HostUpgrade): boolean =>
+  report !== undefined && report.running === report.installed;
+
+/** A script must not take a partial upgrade for a complete one. */
+function refuseSkipped(
+  plan: CanaryPlan,
+  hosts: readonly HostUpgrade[],
+  upgraded: readonly Candidate[],
+): void {
+  const done = new Set(upgraded.map(({ host }) => host));
+  const skipped = hosts.filter((one) => !isCurrent(one) && !done.has(one.host));
+  if (skipped.length === 0 || plan.isDryRun || plan.stopsAfterCanaries) return;
+  throw new CommandFailure(
+    `the upgrade is incomplete: it skipped ${namesOf(skipped)}`,
+    "the lines above give the reasons. Repair or remove these hosts, then run the command again",
+  );
 }
 
 function refuseRunningCanary(hosts: readonly HostUpgrade[]): void {
@@ -70,8 +118,6 @@ async function candidatesOf(
   hosts: readonly HostUpgrade[],
   { client, terminal }: CanaryDeps,
 ): Promise<readonly Candidate[]> {
-  const isCurrent = ({ report }: HostUpgrade): boolean =>
-    report !== undefined && report.running === report.installed;
   const current = hosts.filter(isCurrent);
   for (const [build, some] of Map.groupBy(current, ({ report }) => report?.running))
     terminal.out(`${namesOf(some)}: the installed build ${build} is running`);

@@ -17,7 +17,7 @@ interface Located {
   readonly server: Client;
 }
 
-type Server = Client & Pick<ServerClient, "upgradeServers">;
+type Server = Client & Pick<ServerClient, "servers">;
 
 /**
  * Returns a client for all servers that `first` lists. Throws a CommandFailure if one of them does
@@ -27,9 +27,9 @@ export async function allServers(
   first: Server,
   clientAt: (url: string) => Server,
 ): Promise<Client> {
-  const { servers } = await first.upgradeServers();
-  if (servers.length === 0) return first;
-  const byId = new Map(await Promise.all(servers.map((urls) => connect(urls, clientAt))));
+  const { servers } = await first.servers();
+  if (servers.length === 1) return first;
+  const byId = new Map(await Promise.all(servers.map(({ urls }) => connect(urls, clientAt))));
   return severalServers([...byId.values()]);
 }
 
@@ -37,7 +37,7 @@ export async function allServers(
 async function connect(urls: readonly string[], clientAt: (url: string) => Server) {
   try {
     return await Promise.any(
-      urls.map(clientAt).map(async (one) => [(await one.upgradeServers()).server, one] as const),
+      urls.map(clientAt).map(async (one) => [(await one.servers()).server, one] as const),
     );
   } catch (cause) {
     const [reason]: unknown[] = (cause as AggregateError).errors;

@@ -44,7 +44,7 @@ export function contextOf({ terminal }: CommandContext, { context }: ServerOptio
   return { ...chosen, storeRoot };
 }
 
-/** The client stores the servers' URLs in its context, which therefore follows a planned move. */
+/** The client stores the servers' URLs in its context, so it fails over and follows a planned move. */
 export function clientOf(cli: CommandContext, options: ServerOptions): ServerClient {
   const { env } = cli.terminal;
   const context = contextOf(cli, options);
@@ -52,6 +52,7 @@ export function clientOf(cli: CommandContext, options: ServerOptions): ServerCli
   const client = new ServerClient(context, (text) => cli.terminal.err(text));
   client.fallbacks = context.advertised ?? [];
   client.onServers = (url, advertised) => {
+    client.fallbacks = advertised;
     // A server that the mesh still lists is only down, and stays the context's choice.
     const own = parseServerUrl(context.server).origin;
     const hasMoved = url.origin !== own && !advertised.includes(own);

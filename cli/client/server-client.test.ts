@@ -1,4 +1,5 @@
 // The CLI against a real config server over TLS on loopback.
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -12,6 +13,7 @@ import { createCsr } from "../../agent/pki/x509.ts";
 import { ENFORCED } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { type Registry, startRegistry } from "../../registry/registry.ts";
 import { meshctl as runMeshctl } from "../../test/support/base/cli-terminal.ts";
+import { eventually } from "../../test/support/hosts/hosts.ts";
 import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-cli-"));
@@ -101,6 +103,7 @@ test("a server with another CA at the context's address is rejected", async () =
   const contexts = JSON.parse(readFileSync(env.IRONMESH_CONFIG, "utf8"));
   const file = join(directory, "hijacked.json");
   contexts.contexts.test.server = other.url;
+  contexts.contexts.test.advertised = [other.url];
   writeFileSync(file, JSON.stringify(contexts), { mode: 0o600 });
   const ran = await runMeshctl(["status"], { env: { IRONMESH_CONFIG: file } });
   await other.close();
@@ -252,9 +255,14 @@ test("apply names the host and field that an agent cannot enforce; after --force
   const forced = await meshctl("apply", "-f", everywhere, "--force");
   expect([forced.exitCode, forced.err]).toEqual([0, expect.stringContaining("until they are")]);
   expect((await meshctl("status")).out).toMatch(
-    /vm-old .*CLOSED: PeerAuthentication istio-system\/all \(spec\.mtls\.mode\)/,
+    /vm-old .*, FAIL-CLOSED [\s\S]*^vm-old: FAIL-CLOSED: PeerAuthentication istio-system\/all \(spec\.mtls\.mode\)/m,
   );
   agent.socket.close();
+  const later = await eventually("the host is disconnected", async () => {
+    const { out } = await meshctl("status");
+    return /vm-old .* no .* unknown/.test(out) && out;
+  });
+  expect(later).not.toContain("CLOSED");
   expect((await meshctl("host", "remove", "vm-old")).exitCode).toBe(0);
   expect((await meshctl("delete", "-f", everywhere)).exitCode).toBe(0);
 });

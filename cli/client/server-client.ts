@@ -69,6 +69,7 @@ import {
   type RotationRequest,
   type RotationStatus,
 } from "../../agent/api/operator/rotation.ts";
+import { SERVERS_PATH, type ServersResponse } from "../../agent/api/operator/servers.ts";
 import { problemText } from "../../agent/api/problem-text.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type {
@@ -94,7 +95,6 @@ import type { TappedCalls, TapRequest, TapResponse } from "../../agent/api/sessi
 import type {
   HostTraffic,
   HostTrafficRequest,
-  UpgradeServers,
   UpgradesRequest,
   UpgradesResponse,
 } from "../../agent/api/session/upgrades.ts";
@@ -144,7 +144,7 @@ export interface ResourceFilter {
 export class ServerClient {
   /** Called after each response with the URL that sent it, and with the servers that it lists. */
   onServers: ((url: URL, servers: readonly string[]) => void) | undefined;
-  /** URLs for the first request, if the server has moved. Later requests stay with one server. */
+  /** URLs to try if the server cannot be reached. Later requests stay with the one that responds. */
   fallbacks: readonly string[] = [];
   #url: URL;
   #context: Context;
@@ -374,8 +374,8 @@ export class ServerClient {
     return this.#call("POST", `/v1/rollouts/${path}`, request);
   }
 
-  proposal(): Promise<ProposalView> {
-    return this.#call("GET", "/v1/adoption/proposal");
+  proposal(shared: readonly string[]): Promise<ProposalView> {
+    return this.#call("GET", `/v1/adoption/proposal?shared=${encodeURIComponent(shared.join())}`);
   }
 
   steps(): Promise<StepsResponse> {
@@ -390,8 +390,8 @@ export class ServerClient {
     return this.#call("POST", `/v1/adoption/steps/${encodeURIComponent(id)}`, { action });
   }
 
-  upgradeServers(): Promise<UpgradeServers> {
-    return this.#call("GET", "/v1/upgrades/servers");
+  servers(): Promise<ServersResponse> {
+    return this.#call("GET", SERVERS_PATH);
   }
 
   upgrades(): Promise<UpgradesResponse> {
@@ -464,7 +464,6 @@ export class ServerClient {
   async #dial(): Promise<TLSSocket> {
     const { caPem } = this.#context;
     const others = this.fallbacks.map(parseServerUrl).filter(({ host }) => host !== this.#url.host);
-    this.fallbacks = [];
     const onNewRoot = (caPem: string): void => {
       this.#context = { ...this.#context, caPem };
       this.#context.storeRoot?.(caPem);
@@ -474,7 +473,7 @@ export class ServerClient {
       try {
         const timeoutMs = this.#timeoutMs ?? (failure ? FALLBACK_TIMEOUT_MS : undefined);
         const socket = await dialServer(url, caPem, { timeoutMs, onNewRoot });
-        if (failure) this.#warn?.(`warning: ${this.#url.host} is unavailable; using ${url.host}`);
+        if (failure) this.#warn?.(`warning: ${messageOf(failure)}; using ${url.host}`);
         this.#url = url;
         return socket;
       } catch (error) {
@@ -483,7 +482,13 @@ export class ServerClient {
     throw failure;
   }
 
-  async #exchange(method: string, path: string, body?: unknown): Promise<HttpResponse> {
+  /** Repeats a read once if its server is lost meanwhile. A change may have been stored by then. */
+  async #exchange(
+    method: string,
+    path: string,
+    body?: unknown,
+    mayRetry = method === "GET" && this.fallbacks.length > 1,
+  ): Promise<HttpResponse> {
     const socket = await this.#dial();
     const request = {
       method,
@@ -494,6 +499,7 @@ export class ServerClient {
     };
     return exchange(socket, request, this.#timeoutMs ?? RESPONSE_TIMEOUT_MS).catch(
       (error: unknown) => {
+        if (mayRetry) return this.#exchange(method, path, body, false);
         const why = messageOf(error);
         throw new CommandFailure(
           `${method} ${path} at ${this.#url.host}: ${why}`,

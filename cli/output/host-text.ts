@@ -27,18 +27,33 @@ export function certificateText({ certificateExpiresAtMs }: HostStatus, nowMs: n
   return leftMs > 0 ? `${shortDuration(leftMs)} left` : "EXPIRED";
 }
 
-export function configVersionText(host: HostStatus, status: MeshStatus): string {
-  const closed = (host.failClosed ?? []).map(
-    ({ document, unknown }) => `${document} (${unknown.join(", ")})`,
-  );
-  const unstored = host.storageProblem === undefined ? "" : `, NOT STORED: ${host.storageProblem}`;
-  const version = `${runningVersion(host, status)}${unstored}`;
-  return closed.length === 0 ? version : `${version}, FAIL-CLOSED: ${closed.join("; ")}`;
+/** A short text for a table's cell. configProblems() has the details. */
+export function configVersionText(host: HostStatus, { version }: MeshStatus): string {
+  const { isConnected, ackedVersion, nack, storageProblem, failClosed } = host;
+  if (!isConnected) return ackedVersion === undefined ? "unknown" : `unknown, last ${ackedVersion}`;
+  return [
+    `${ackedVersion ?? "none"}`,
+    nack ? `REFUSED ${nack.version}` : (ackedVersion ?? version) < version && `behind ${version}`,
+    storageProblem !== undefined && "NOT STORED",
+    failClosed !== undefined && "FAIL-CLOSED",
+  ]
+    .filter((part) => part !== false)
+    .join(", ");
 }
 
-function runningVersion({ ackedVersion, nack }: HostStatus, { version }: MeshStatus): string {
-  if (nack !== undefined)
-    return `${ackedVersion ?? "none"}, REFUSED ${nack.version}: ${nack.reasons.join("; ")}`;
-  if (ackedVersion === undefined) return "none";
-  return ackedVersion >= version ? String(ackedVersion) : `${ackedVersion}, behind ${version}`;
+/** Empty for a host without a session, because its state is unknown. */
+export function configProblems({
+  isConnected,
+  nack,
+  storageProblem,
+  failClosed = [],
+}: HostStatus): string[] {
+  if (!isConnected) return [];
+  return [
+    ...(nack?.reasons.map((reason) => `REFUSED ${nack.version}: ${reason}`) ?? []),
+    ...(storageProblem === undefined ? [] : [`NOT STORED: ${storageProblem}`]),
+    ...failClosed.map(
+      ({ document, unknown }) => `FAIL-CLOSED: ${document} (${unknown.join(", ")})`,
+    ),
+  ];
 }

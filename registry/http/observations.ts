@@ -8,7 +8,7 @@ import { type Observation, parseObservation } from "../../agent/api/operator/obs
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
 import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
-import { propose } from "../../agent/policy/adopt/proposal.ts";
+import { type ProposalOptions, propose } from "../../agent/policy/adopt/proposal.ts";
 import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { writeProposal } from "../../agent/policy/adopt/write.ts";
 import { undeclaredServices } from "../model/undeclared-services.ts";
@@ -37,25 +37,27 @@ export class Observations {
       if (!wanted.has(file)) rmSync(file, { force: true });
   }
 
-  /** Computes the proposal from the observations of the mesh's hosts. */
-  proposal(state: MeshState): ProposalView {
+  /** Computes the proposal from the observations of the mesh's hosts. `shared`: see AccountOptions. */
+  proposal(state: MeshState, shared: readonly string[] = []): ProposalView {
     const { hosts, resources } = state;
     const reserved = undeclaredServices(state).map(({ name }) => name);
     const members = hosts.map((one) => [one.name, membershipOf(one), one.addresses]);
-    const key = JSON.stringify([members, reserved]);
-    if (this.#cached?.key !== key) this.#cached = { key, view: this.#propose(hosts, reserved) };
+    const grants = hosts.map(({ name, serviceAccounts }) => ({ host: name, serviceAccounts }));
+    const options = { reserved, shared, grants };
+    const key = JSON.stringify([members, options]);
+    if (this.#cached?.key !== key) this.#cached = { key, view: this.#propose(hosts, options) };
     const { view } = this.#cached;
-    const shared = new SharedAccounts(
-      hosts.map(({ name, serviceAccounts }) => ({ host: name, serviceAccounts })),
+    const used = new SharedAccounts(
+      grants,
       resources.map(({ document }) => document),
     );
     const warnings = view.workloads.flatMap(({ hosts: names, account }) =>
-      names.flatMap((host) => shared.warning(host, `${DEFAULT_NAMESPACE}/${account}`) ?? []),
+      names.flatMap((host) => used.warning(host, `${DEFAULT_NAMESPACE}/${account}`) ?? []),
     );
     return { ...view, warnings, yaml: writeProposal(view, view.observed, warnings) };
   }
 
-  #propose(hosts: readonly HostRecord[], reserved: readonly string[]): Proposed {
+  #propose(hosts: readonly HostRecord[], options: ProposalOptions): Proposed {
     const owners = new Map(hosts.flatMap((host) => host.addresses.map((one) => [one, host.name])));
     const seen = hosts.flatMap((host) => this.#read(host) ?? []);
     // A host that claimed another host's address would be credited with that host's connections.
@@ -63,7 +65,7 @@ export class Observations {
       ...one,
       addresses: one.addresses.filter((address) => (owners.get(address) ?? one.host) === one.host),
     }));
-    const proposal = propose(trusted, reserved);
+    const proposal = propose(trusted, options);
     const observed = trusted.map(({ host, from, until }) => ({ host, from, until }));
     return { ...proposal, observed };
   }

@@ -21,6 +21,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   // The route then requires the tap role of the decision's namespace.
   "GET /v1/decisions/:id": "read",
   "GET /v1/status": "read",
+  "GET /v1/servers": "read",
   "GET /v1/members": "read",
   "GET /v1/graph": "read",
   "GET /v1/quotas": "read",

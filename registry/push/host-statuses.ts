@@ -39,7 +39,8 @@ export function hostStatuses(
       unstoredFrom: status?.storage?.unstoredFrom,
       storageProblem: status?.storage?.problem,
       certificateExpiresAtMs: hub.certificateExpiryOf(name),
-      ...closedAt(hub, name),
+      // A host without a session may have been upgraded since it announced its capabilities.
+      ...(status?.isConnected ? closedAt(hub, name) : {}),
       ...(copies.length === 0 ? {} : { copies }),
       ...(seen === undefined ? {} : { flappingAddress: seen }),
       ...(clockAheadMs === undefined ? {} : { clockAheadMs }),

@@ -235,7 +235,13 @@ test("a proposal flags an account that the mesh uses, and avoids the name of a d
     ],
     received: [{ protocol: "tcp", port: 81, count: 1, from: "10.0.0.2" }],
   });
-  const { yaml } = (await mesh.request<ProposalView>("GET", "/v1/adoption/proposal")).body;
+  const proposal = async (query: string) =>
+    (await mesh.request<ProposalView>("GET", `/v1/adoption/proposal${query}`)).body;
+  expect(await proposal("")).toMatchObject({
+    separated: [{ name: "first", hosts: ["other"] }],
+    warnings: [],
+  });
+  const { yaml } = await proposal("?shared=first");
   expect(yaml).toContain(
     "WARNING: other would get the account default/first, which is used by host db",
   );

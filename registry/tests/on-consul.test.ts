@@ -24,13 +24,13 @@ import type {
   JoinResponse,
   Manifest,
 } from "../../agent/api/session/session.ts";
-import type { UpgradeServers } from "../../agent/api/session/upgrades.ts";
 import { openCheckpoint } from "../../agent/audit/checkpoint.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import { GROUP_SIZE, latencyIndex } from "../../agent/policy/canary-analysis.ts";
+import { meshctl } from "../../test/support/base/cli-terminal.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
 import { browse, CLIENT, startLoginIssuer } from "../../test/support/security/login-issuer.ts";
 import {
@@ -197,9 +197,45 @@ test("a server reports the other's agent in its status, and checks that agent's 
     409,
     expect.stringContaining("cannot be enforced by the agents of vm-old"),
   ]);
-  const { servers } = (await operate<UpgradeServers>(first, "GET", "/v1/upgrades/servers")).body;
-  expect(servers).toEqual([[first.url], [second.url]]);
   agent.socket.close();
+});
+
+test("the CLI lists all servers, and fails over from the one that it has just logged in to", async () => {
+  cpSync(join(root, "one/ca"), join(root, "brief/ca"), { recursive: true });
+  const brief = await start(join(root, "brief"));
+  const cli = (context: string, ...args: string[]) =>
+    meshctl(args, { env: { IRONMESH_CONFIG: join(root, context) } });
+  for (const context of ["used", "unused"])
+    await cli(
+      context,
+      "login",
+      brief.url,
+      "--ca-sha256",
+      first.caSha256,
+      "--token-file",
+      first.operatorTokenFile,
+    );
+  const readyUrls = async (context: string) => {
+    const { out, exitCode } = await cli(context, "server", "list");
+    await Bun.sleep(100);
+    return exitCode === 0 && out.match(/^https:\S+(?= +ready)/gm)?.toSorted();
+  };
+  expect(await eventually("the list", () => readyUrls("used"))).toEqual(
+    [first.url, second.url, brief.url].sort(),
+  );
+  await brief.close();
+  expect(await cli("unused", "status")).toMatchObject({
+    exitCode: 0,
+    err: expect.stringMatching(/cannot reach the config server .*; using/),
+  });
+  for (const server of [first, second])
+    await eventually("the stopped server leaves the list", async () => {
+      await Bun.sleep(100);
+      return (
+        (await operate<{ servers: unknown[] }>(server, "GET", "/v1/servers")).body.servers
+          .length === 2
+      );
+    });
 });
 
 test("a server shows the traffic of the other's agent, and hosts and operators cannot use the peer routes", async () => {

@@ -65,7 +65,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "DELETE /v1/operators/:name": "admin",
   "GET /v1/upgrades": "admin",
   "POST /v1/upgrades": "admin",
-  "GET /v1/upgrades/servers": "admin",
+  "GET /v1/servers": "read",
   "POST /v1/upgrades/traffic": "admin",
   "PUT /v1/oidc": "admin",
   "DELETE /v1/oidc": "admin",

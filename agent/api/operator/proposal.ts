@@ -48,9 +48,15 @@ export interface Excluded {
   readonly listener: string;
   readonly reason: string;
 }
+/** The name of a user or container that several hosts have. Each of `hosts` gets its own account. */
+export interface SeparatedName {
+  readonly name: string;
+  readonly hosts: readonly string[];
+}
 export interface Proposal {
   readonly workloads: readonly ProposedWorkload[];
   readonly excluded: readonly Excluded[];
+  readonly separated: readonly SeparatedName[];
 }
 
 /** The period during which a host was observed. Times are in ISO 8601. */
@@ -60,7 +66,7 @@ export interface ObservationPeriod {
   readonly until: string;
 }
 
-/** GET /v1/adoption/proposal */
+/** GET /v1/adoption/proposal?shared=NAME,NAME */
 export interface ProposalView extends Proposal {
   readonly observed: readonly ObservationPeriod[];
   readonly yaml: string;

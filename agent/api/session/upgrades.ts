@@ -56,13 +56,6 @@ export interface UpgradesRequest {
 export interface UpgradesResponse {
   readonly hosts: readonly HostUpgrade[];
 }
-/** GET /v1/upgrades/servers. Each server relays orders only to its own agents. */
-export interface UpgradeServers {
-  /** Identifies the responding process, so that a server with several URLs counts once. */
-  readonly server: string;
-  /** The URLs of each running server, this one's included. Empty: there is no other server. */
-  readonly servers: readonly (readonly string[])[];
-}
 /**
  * The `error` of a host that has no session with the queried server.
  */

@@ -10,7 +10,7 @@ export interface Owner {
   readonly container?: string | undefined;
 }
 
-export interface ObservedCaller extends Caller {
+export interface ObservedCaller extends Omit<Caller, "account"> {
   /** The user or container that called. */
   readonly by?: Owner & { readonly host: string };
 }
@@ -23,7 +23,7 @@ export const labelOf = (text: string): string =>
     .slice(0, 50)
     .replaceAll(/^-+|-+$/g, "") || "app";
 
-export const accountOf = ({ uid, user, container }: Owner): string =>
+export const ownerNameOf = ({ uid, user, container }: Owner): string =>
   labelOf(container ?? user ?? `uid-${uid}`);
 
 export const processOf = ({ uid, user, container }: Owner): ProposedWorkload["process"] =>
@@ -96,7 +96,6 @@ function callersFrom(
       description: `${byRoot ? "root" : "an unknown program"} on ${home.host} (${from})`,
     }));
   const accounts = named.map(({ uid, user, container, count }) => ({
-    account: accountOf({ uid, user, container }),
     count,
     description: `${container === undefined ? (user ?? `uid ${uid}`) : `container ${container}`} on ${home.host}`,
     by: { uid, user, container, host: home.host },

@@ -8,13 +8,14 @@ import type {
   ProposedPort,
   ProposedWorkload,
 } from "../../api/operator/proposal.ts";
+import { type AccountOptions, Accounts, freeName } from "./accounts.ts";
 import {
-  accountOf,
   Callers,
   isLoopback,
   labelOf,
   type ObservedCaller,
   type Owner,
+  ownerNameOf,
   processOf,
   rangeOf,
 } from "./callers.ts";
@@ -51,10 +52,14 @@ interface HostOwner {
   readonly services: Map<string, readonly Port[]>;
 }
 
-/** `reserved`: names of services that the proposal must not declare. */
+export interface ProposalOptions extends AccountOptions {
+  /** Names of services that the proposal must not declare. */
+  readonly reserved?: readonly string[];
+}
+
 export function propose(
   observations: readonly Observation[],
-  reserved: readonly string[] = [],
+  options: ProposalOptions = {},
 ): Proposal {
   const excluded: Excluded[] = [];
   const callers = new Callers(observations);
@@ -69,7 +74,9 @@ export function propose(
       else excluded.push({ host: seen.host, listener: nameOf(listener), reason });
     }
   }
-  return { workloads: groupIntoWorkloads(served.all, reserved), excluded };
+  const accounts = new Accounts(served.all, options);
+  const workloads = groupIntoWorkloads(served.all, accounts, options.reserved ?? []);
+  return { workloads, excluded, separated: accounts.separated };
 }
 
 /**
@@ -100,7 +107,7 @@ class ServedPorts {
    */
   conflictOf(host: string, { protocol, port }: Listener): string | undefined {
     const other = this.#ports.get(`${host} ${protocol} ${port}`);
-    return other && `${accountOf(other)} has the same port at another address`;
+    return other && `${ownerNameOf(other)} has the same port at another address`;
   }
 
   add(host: string, port: Port): void {
@@ -149,25 +156,24 @@ function exclusionReason({ listener, callers }: Port): string | undefined {
   return callers.length === 0 ? "nothing called it" : undefined;
 }
 
-/** One Workload for each owner, on all hosts where that owner serves the same ports. */
+/** One Workload for each account, on all hosts where its owner serves the same ports. */
 function groupIntoWorkloads(
   served: readonly HostOwner[],
+  accounts: Accounts,
   reserved: readonly string[],
 ): readonly ProposedWorkload[] {
-  const shapeOf = ({ by, services }: HostOwner): string =>
-    JSON.stringify([processOf(by), [...services].map(([name, all]) => [name, keysOf(all)]).sort()]);
-  const holders = new Map(reserved.map((name) => [name, ""]));
-  /** Programs of the same name with different owners are different services. */
-  const serviceName = (name: string, by: Owner): string => {
-    const holder = holders.get(name) ?? accountOf(by);
-    holders.set(name, holder);
-    return holder === accountOf(by) ? name : labelOf(`${name}-${accountOf(by)}`);
-  };
+  const shapeOf = ({ host, by, services }: HostOwner): string =>
+    JSON.stringify([
+      accounts.of(host, by),
+      processOf(by),
+      [...services].map(([name, all]) => [name, keysOf(all)]).sort(),
+    ]);
+  const serviceName = serviceNamer(accounts, reserved);
   // A port of a service has one protocol in the whole mesh.
   const everywhere = Map.groupBy(
-    served.flatMap(({ by, services }) =>
+    served.flatMap(({ host, by, services }) =>
       [...services].flatMap(([name, all]) =>
-        all.map((one) => ({ ...one, name: serviceName(name, by) })),
+        all.map((one) => ({ ...one, name: serviceName(name, host, by) })),
       ),
     ),
     (one) => `${one.name} ${keyOf(one)}`,
@@ -177,17 +183,22 @@ function groupIntoWorkloads(
   return [...Map.groupBy(served, shapeOf).values()].flatMap(([first, ...others]) => {
     if (first === undefined) return [];
     const group = [first, ...others];
-    const account = accountOf(first.by);
+    const account = accounts.of(first.host, first.by);
     const services = [...first.services].map(([own, ports]) => {
-      const name = serviceName(own, first.by);
+      const name = serviceName(own, first.host, first.by);
       const all = Map.groupBy(
         group.flatMap((one) => one.services.get(own) ?? []),
         keyOf,
       );
       const portOf = (one: Port): ProposedPort =>
-        proposedPort(one.listener, all.get(keyOf(one)), everywhere.get(`${name} ${keyOf(one)}`));
+        proposedPort(
+          one.listener,
+          accounts,
+          all.get(keyOf(one)),
+          everywhere.get(`${name} ${keyOf(one)}`),
+        );
       const origins = new Set(ports.map(({ listener }) => originOf(listener)));
-      const renamed = name === own ? "" : `; another service has the name ${own}`;
+      const renamed = name === own ? "" : `; the name ${own} is not unique`;
       const reason = `${[...origins].join(", ")}${renamed}`;
       return {
         name,
@@ -197,9 +208,27 @@ function groupIntoWorkloads(
       };
     });
     const hosts = group.map(({ host }) => host);
-    const name = freeName(names, account, first.host);
+    const wanted = names.has(account) ? `${account}-${first.host}` : account;
+    const name = freeName(wanted, (one) => !names.has(one));
+    names.add(name);
     return { name, account, hosts, process: processOf(first.by), services };
   });
+}
+
+type ServiceNamer = (program: string, host: string, by: Owner) => string;
+
+/** Programs of the same name under different accounts are different services. */
+function serviceNamer(accounts: Accounts, reserved: readonly string[]): ServiceNamer {
+  const holders = new Map(reserved.map((name) => [name, ""]));
+  return (program, host, by) => {
+    const account = accounts.of(host, by);
+    const holder = `${account} ${program}`;
+    const isFree = (name: string): boolean => (holders.get(name) ?? holder) === holder;
+    const wanted = account === ownerNameOf(by) ? program : labelOf(`${program}-${host}`);
+    const name = isFree(wanted) ? wanted : freeName(`${program}-${account}`, isFree);
+    holders.set(name, holder);
+    return name;
+  };
 }
 
 /**
@@ -208,13 +237,13 @@ function groupIntoWorkloads(
  */
 function clusteredServices(
   served: readonly HostOwner[],
-  serviceName: (name: string, by: Owner) => string,
+  serviceName: ServiceNamer,
 ): ReadonlySet<string> {
   const instances = served.flatMap(({ host, by, services }) =>
-    [...services].map(([own, ports]) => ({ name: serviceName(own, by), host, by, ports })),
+    [...services].map(([own, ports]) => ({ name: serviceName(own, host, by), host, by, ports })),
   );
   const instanceKey = (name: string, host: string, by: Owner): string =>
-    `${name} ${host} ${accountOf(by)}`;
+    `${name} ${host} ${ownerNameOf(by)}`;
   const known = new Set(instances.map(({ name, host, by }) => instanceKey(name, host, by)));
   const isCalledByPeer = ({ name, host, ports }: (typeof instances)[number]): boolean =>
     ports
@@ -229,25 +258,19 @@ function clusteredServices(
 const keyOf = ({ listener }: Port): string => `${listener.protocol} ${listener.port}`;
 const keysOf = (ports: readonly Port[]): readonly string[] => ports.map(keyOf).sort();
 
-function freeName(usedNames: Set<string>, account: string, host: string): string {
-  const withHost = labelOf(`${account}-${host}`);
-  const name =
-    [account, withHost].find((one) => !usedNames.has(one)) ?? `${withHost}-${usedNames.size}`;
-  usedNames.add(name);
-  return name;
-}
-
 /** `here`: the port on each host of its Workload. `everywhere`: on each host of its service. */
 function proposedPort(
   listener: Listener,
+  accounts: Accounts,
   here: readonly Port[] = [],
   everywhere: readonly Port[] = [],
 ): ProposedPort {
   const { port, protocol } = listener;
   const callers = new Map<string, Caller>();
-  for (const { by: _, ...one } of here.flatMap((there) => there.callers))
+  for (const { by, ...one } of here.flatMap((there) => there.callers))
     callers.set(one.description, {
       ...one,
+      ...(by && { account: accounts.of(by.host, by) }),
       count: (callers.get(one.description)?.count ?? 0) + one.count,
     });
   const addresses = [...new Set([...callers.values()].flatMap(({ address }) => address ?? []))];

@@ -5,6 +5,7 @@ import type {
   ProposedPort,
   ProposedWorkload,
 } from "../../api/operator/proposal.ts";
+import { separatedText } from "./accounts.ts";
 
 /** Quotes a YAML scalar unless it is a plain word. */
 const text = (value: string): string =>
@@ -15,7 +16,7 @@ const flow = (values: readonly string[]): string => `[${values.map(text).join(",
 const comment = (line: string): string => `# ${line.replaceAll(/[\p{C}\p{Zl}\p{Zp}]/gu, "?")}`;
 
 export function writeProposal(
-  { workloads, excluded }: Proposal,
+  { workloads, excluded, separated }: Proposal,
   observations: readonly ObservationPeriod[],
   warnings: readonly string[] = [],
 ): string {
@@ -23,6 +24,7 @@ export function writeProposal(
     ...warnings.map((line) => `WARNING: ${line}.`),
     ...observations.map(({ host, from, until }) => `Seen on ${host} from ${from} to ${until}.`),
     "Connections outside this period are missing and would be denied: observe for long enough to include your rarest job.",
+    ...separated.map((one) => `${separatedText(one)}.`),
     ...(workloads.length === 0
       ? []
       : [

@@ -127,7 +127,7 @@ test("of two programs on the same port at different addresses, one is proposed a
   expect(workloads.map(({ name }) => name)).toEqual(["app1"]);
   expect(excluded).toMatchObject([{ reason: "app1 has the same port at another address" }]);
   const reversed = { ...host, listeners: host.listeners.toReversed() };
-  expect(propose([reversed])).toEqual({ workloads, excluded });
+  expect(propose([reversed])).toEqual({ workloads, excluded, separated: [] });
 });
 
 test("an account counts as used if a policy names it in any form, and not by its own holder", () => {
@@ -213,7 +213,9 @@ test("an established IPv4 connection to a dual-stack socket is recorded by its I
 });
 
 const portsOf = (...observations: readonly Observation[]) =>
-  propose(observations).workloads.flatMap(({ services }) => services.flatMap(({ ports }) => ports));
+  propose(observations, { shared: ["app"] }).workloads.flatMap(({ services }) =>
+    services.flatMap(({ ports }) => ports),
+  );
 
 test("a port is HTTP only if every connection on every host began with HTTP", () => {
   const at = (host: string, openings: object) =>
@@ -269,7 +271,7 @@ test("a service whose instances connect to each other is headless, and one that 
       member("b", "10.0.0.2", "10.0.0.1", user),
     ];
     const { resources, problems } = readResources(
-      writeProposal(propose(all), all),
+      writeProposal(propose(all, { shared: ["zookeeper"] }), all),
       "proposal.yaml",
     );
     expect(problems).toEqual([]);
@@ -277,4 +279,53 @@ test("a service whose instances connect to each other is headless, and one that 
   };
   expect(servicesWithCallsBy("zookeeper")).toMatchObject([{ name: "zookeeper", headless: true }]);
   expect(servicesWithCallsBy("monitor")).toEqual([{ name: "zookeeper", ports: expect.anything() }]);
+});
+
+const site = (host: string, n: number, user = "www-data") =>
+  seen(host, `10.0.0.${n}`, {
+    listeners: [listener("nginx", 80, { user })],
+    received: [{ protocol: "tcp", port: 80, from: `10.0.1.${n}`, count: 1 }],
+  });
+const summaryOf = (...args: Parameters<typeof propose>) =>
+  propose(...args).workloads.map(({ account, hosts, services: [one] }) =>
+    [account, hosts, one?.name, one?.ports[0]?.callers.map((c) => c.account ?? c.address)].join(
+      " ",
+    ),
+  );
+
+test("one user name on two hosts gets two accounts, services and policies, unless the operator joins them", () => {
+  const sites = [site("a", 1), site("b", 3)];
+  const apart = ["www-data-a a nginx-a 10.0.1.1", "www-data-b b nginx-b 10.0.1.3"];
+  expect(summaryOf(sites)).toEqual(apart);
+  expect(writeProposal(propose(sites), sites)).toContain("add --share-accounts www-data");
+  expect(summaryOf(sites, { shared: ["www-data"] })).toEqual([
+    "www-data a,b nginx 10.0.1.1,10.0.1.3",
+  ]);
+  expect(summaryOf([DB, WEB, site("b", 3)])).toContain(
+    "postgres db postgresql www-data-web,10.0.0.9",
+  );
+
+  const granted = (account: string) => ({
+    grants: [{ host: "a", serviceAccounts: [`default/${account}`] }],
+  });
+  expect(summaryOf(sites, granted("www-data-a"))).toEqual(apart);
+  // Host a was adopted earlier, with or without an observation that still lists its site.
+  expect(summaryOf(sites, granted("www-data"))).toEqual([
+    "www-data a nginx 10.0.1.1",
+    ...apart.slice(1),
+  ]);
+  expect(summaryOf(sites.slice(1), granted("www-data"))).toEqual(apart.slice(1));
+});
+
+test("neither a chosen user name nor long host names make two hosts share an account or a service", () => {
+  const long = "x".repeat(55);
+  const { workloads } = propose([
+    site("a", 1),
+    site(`${long}1`, 2),
+    site(`${long}2`, 3),
+    site("thief", 4, "www-data-a"),
+  ]);
+  expect(new Set(workloads.map(({ account }) => account)).size).toBe(4);
+  expect(new Set(workloads.map(({ name }) => name)).size).toBe(4);
+  expect(new Set(workloads.map(({ services }) => services[0]?.name)).size).toBe(4);
 });

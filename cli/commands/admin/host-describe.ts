@@ -11,7 +11,12 @@ import {
   withServer,
 } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
-import { certificateText, configVersionText, hostWarnings } from "../../output/host-text.ts";
+import {
+  certificateText,
+  configProblems,
+  configVersionText,
+  hostWarnings,
+} from "../../output/host-text.ts";
 import { print, shortDuration } from "../../output/output.ts";
 import { removalText } from "../host-settings.ts";
 
@@ -64,6 +69,7 @@ async function describeHost(cli: CommandContext, name: string, options: Options)
       ["service accounts", serviceAccounts.join(", ") || "-"],
       ["group", group === undefined ? "-" : `${group.name} (token ${group.tokenId})`],
       ["remove after", removalText(removeAfterMs)],
+      ...configProblems(status).map((text) => ["problem", text]),
       ...hostWarnings(status, nowMs).map((text) => ["warning", text]),
     ],
     empty: "",

@@ -29,6 +29,7 @@ interface LoginOptions {
 interface Target {
   readonly name: string;
   readonly url: URL;
+  readonly advertised?: Context["advertised"];
   /** Resolves to the mesh's verified root certificate. */
   trust(): Promise<string>;
 }
@@ -80,19 +81,27 @@ async function login(
   server: string | undefined,
   options: LoginOptions,
 ): Promise<void> {
-  const { name, url, trust } =
-    server === undefined ? knownTarget(terminal, options) : newTarget(server, options);
+  const {
+    name,
+    url,
+    trust,
+    advertised = [],
+  } = server === undefined ? knownTarget(terminal, options) : newTarget(server, options);
   const token = options.oidc === true ? "" : await readToken(terminal, options.tokenFile);
   const context: Context = { server: url.href.replace(/\/$/, ""), caPem: await trust(), token };
   const client = new ServerClient(context);
+  client.fallbacks = advertised;
+  client.onServers = (_, servers) => {
+    client.fallbacks = servers;
+  };
   const self =
     options.oidc === true
       ? await logInByProvider(terminal, client, options.paste === true)
       : { ...(await client.login()), token };
   const file = contextsFile(terminal.env);
-  writeContext(file, name, { ...context, token: self.token });
+  writeContext(file, name, { ...context, token: self.token, advertised: client.fallbacks });
   terminal.out(
-    `logged in to ${url.host} as ${self.operator}; context ${name} is now the one in use (${file})`,
+    `logged in to ${client.server} as ${self.operator}; context ${name} is now the one in use (${file})`,
   );
   if (self.roles !== undefined) terminal.out(`roles: ${self.roles.join(", ")}`);
 }
@@ -112,8 +121,8 @@ function knownTarget({ env }: Terminal, options: LoginOptions): Target {
       "the server is missing",
       "run `meshctl login https://SERVER:15010 --ca-sha256 HASH`",
     );
-  const { server, caPem } = chooseContext(env, name);
-  return { name, url: parseServerUrl(server), trust: () => Promise.resolve(caPem) };
+  const { server, caPem, advertised } = chooseContext(env, name);
+  return { name, url: parseServerUrl(server), advertised, trust: () => Promise.resolve(caPem) };
 }
 
 async function readToken(terminal: Terminal, file: string): Promise<string> {

@@ -7,6 +7,7 @@ import { addServerBackup, addServerBackupKey } from "../backup/server-backup.ts"
 import { addServerRestore } from "../backup/server-restore.ts";
 import { addServerConfirm, addServerReview } from "../backup/server-review.ts";
 import { addServerInstall } from "./server-install.ts";
+import { addServerList } from "./server-list.ts";
 import { addServerMigrate } from "./server-migrate.ts";
 import { addServerRotateSecret } from "./server-rotate-secret.ts";
 
@@ -41,6 +42,7 @@ export const addServer: AddCommand = (program, cli) => {
     "meshctl server --registry consul --consul-address https://consul:8501 --consul-token-file /etc/ironmesh/consul-token",
   );
   addServerInstall(command, cli);
+  addServerList(command, cli);
   addServerBackupKey(command, cli);
   addServerBackup(command, cli);
   addServerRestore(command, cli);

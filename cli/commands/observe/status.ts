@@ -19,7 +19,12 @@ import {
 } from "../../client/command-context.ts";
 import { adminOf, usesAgent } from "../../client/local-agent.ts";
 import { examples } from "../../help/help.ts";
-import { certificateText, configVersionText, hostWarnings } from "../../output/host-text.ts";
+import {
+  certificateText,
+  configProblems,
+  configVersionText,
+  hostWarnings,
+} from "../../output/host-text.ts";
 import {
   clean,
   clockSkewText,
@@ -39,7 +44,7 @@ export const addStatus: AddCommand = (program, cli) => {
     .command("status")
     .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if the server cannot store changes, or a connected agent rejected the configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
+      "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if the server cannot store changes, or a connected agent rejected the configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
     .option("--agent", "query this host's agent instead of the config server")
     .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
@@ -88,7 +93,10 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     ]),
     empty: "no host has joined yet; `meshctl token create --host NAME` invites one",
   }));
-  if (options.output === "table") await printSources(cli, status, nowMs);
+  if (options.output !== "table") return;
+  for (const host of status.hosts)
+    for (const text of configProblems(host)) cli.terminal.out(clean(`${host.name}: ${text}`));
+  await printSources(cli, status, nowMs);
 }
 
 async function printSources(

@@ -96,7 +96,7 @@ export const addAdopt: AddCommand = (program, cli) => {
     .option("--yes", "with --apply: do not prompt for approval")
     .option(
       "--share-accounts <names>",
-      "with --yes: also grant these comma-separated service accounts, which the mesh already uses",
+      "comma-separated users or containers that get one service account on all hosts, even if the mesh already uses it",
     )
     .option("--confirm", "keep the pending step now, regardless of its checks")
     .option("--undo", "undo the pending step now")
@@ -129,7 +129,8 @@ const duration =
  */
 function modeOf(named: readonly string[], files: readonly string[]): Mode | undefined {
   const mode = named.find((key): key is Mode => Object.hasOwn(MODES, key));
-  const allowed: readonly string[] = mode === undefined ? ["context"] : [mode, ...MODES[mode]];
+  const allowed: readonly string[] =
+    mode === undefined ? ["context", "shareAccounts"] : [mode, ...MODES[mode]];
   const stray = named.find((key) => !allowed.includes(key));
   const flag = (key: string): string => `--${key.replace(/[A-Z]/g, (c) => `-${c.toLowerCase()}`)}`;
   if (stray !== undefined)
@@ -152,6 +153,8 @@ async function adopt(
   given: AdoptOptions,
 ): Promise<void> {
   const { terminal } = cli;
+  const shared = given.shareAccounts?.split(",") ?? [];
+  const { refuseUnusedNames } = await import("../../adopt/apply.ts");
   if (mode === "observe" || files.length > 0) {
     const { watch } = await import("../../adopt/watch.ts");
     const seen = files.length > 0 ? await read(files) : [await watch(cli, given)];
@@ -159,7 +162,9 @@ async function adopt(
       import("../../../agent/policy/adopt/proposal.ts"),
       import("../../../agent/policy/adopt/write.ts"),
     ]);
-    return terminal.out(writeProposal(propose(seen), seen));
+    const proposal = propose(seen, { shared });
+    refuseUnusedNames(shared, proposal.workloads);
+    return terminal.out(writeProposal(proposal, seen));
   }
   if (mode === "apply") return await apply(cli, given);
   const client = clientOf(cli, given);
@@ -176,12 +181,13 @@ async function adopt(
       empty: "no step was started yet",
     }));
   }
-  const { observed, yaml } = await client.proposal();
+  const { observed, workloads, yaml } = await client.proposal(shared);
   if (observed.length === 0)
     throw new CommandFailure(
       "no host has sent an observation",
       "run `meshctl adopt --observe` on joined hosts, or name the files of --save",
     );
+  refuseUnusedNames(shared, workloads);
   terminal.out(yaml);
 }
 
@@ -192,8 +198,8 @@ async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {
     throw usage("--confirm-within must be from 10s to 1h");
   if (watchMs * 2 > withinMs)
     throw usage("--watch must be at most half of --confirm-within", "raise --confirm-within");
-  if (given.shareAccounts !== undefined && (given.yes !== true || given.filename.length > 0))
-    throw usage("--share-accounts has no effect without --yes, or with -f", "leave it out");
+  if (given.shareAccounts !== undefined && given.filename.length > 0)
+    throw usage("--share-accounts has no effect with -f", "give it when you write the file");
   const { applySteps } = await import("../../adopt/apply.ts");
   await applySteps(clientOf(cli, given), cli.terminal, {
     files: given.filename,

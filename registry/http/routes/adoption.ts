@@ -128,7 +128,9 @@ async function senderOf(
 
 export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
   return new Hono<OperatorEnv>()
-    .get("/v1/adoption/proposal", async (c) => c.json(observations.proposal(await store.state())))
+    .get("/v1/adoption/proposal", async (c) =>
+      c.json(observations.proposal(await store.state(), c.req.query("shared")?.split(","))),
+    )
     .get("/v1/adoption/steps", async (c) =>
       c.json({ steps: await steps.views() } satisfies StepsResponse),
     )

@@ -43,6 +43,7 @@ import {
 } from "../require-operator.ts";
 import { type RevocationRoutesDeps, revocationRoutes } from "../revocation/routes.ts";
 import { type RotationRoutesDeps, rotationRoutes } from "../rotation/routes.ts";
+import { type ServerRoutesDeps, serverRoutes } from "../servers/routes.ts";
 import { type SpiffeRoutesDeps, spiffeOperatorRoutes } from "../spiffe/routes.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access.ts";
 import { type AdoptionDeps, adoptionRoutes } from "./adoption.ts";
@@ -75,6 +76,7 @@ export interface OperatorRoutesDeps
     RolloutRoutesDeps,
     RotationRoutesDeps,
     UpgradeRoutesDeps,
+    ServerRoutesDeps,
     HostStatusDeps {
   readonly meshSessions: MeshSessions;
   sources(state: MeshState): readonly SourceStatus[];
@@ -118,6 +120,7 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", graphRoutes(deps))
     .route("/", explainRoutes(deps))
     .route("/", upgradeRoutes(deps))
+    .route("/", serverRoutes(deps))
     .route("/", spiffeOperatorRoutes(deps))
     .route("/", tapRoutes(deps))
     .route("/", quotaRoutes(deps))

@@ -8,7 +8,6 @@ import {
   CANARY_SECONDS_MIN,
   type HostUpgrade,
   TRAFFIC_WINDOW_SECONDS_MAX,
-  type UpgradeServers,
   type UpgradesRequest,
   type UpgradesResponse,
 } from "../../../agent/api/session/upgrades.ts";
@@ -23,11 +22,6 @@ import type { GraphDeps } from "./graph.ts";
 
 export interface UpgradeRoutesDeps extends GraphDeps {
   readonly mesh: Mesh;
-  /** Random for each server process. */
-  readonly ownId: string;
-  ownUrls(): readonly string[];
-  /** The URLs of each other server. */
-  otherServers(): UpgradeServers["servers"];
 }
 
 /** Large enough for an order for each of SESSIONS_MAX hosts. */
@@ -59,11 +53,6 @@ type Orders = UpgradesRequest["orders"];
 export function upgradeRoutes(deps: UpgradeRoutesDeps) {
   const { hub, mesh, edges, clock } = deps;
   return new Hono<OperatorEnv>()
-    .get("/v1/upgrades/servers", (c) => {
-      const others = deps.otherServers();
-      const servers = others.length === 0 ? [] : [deps.ownUrls(), ...others];
-      return c.json({ server: deps.ownId, servers } satisfies UpgradeServers);
-    })
     .get("/v1/upgrades", async (c) => {
       const hosts = hub.latest?.hosts ?? [];
       const orders: Orders = hosts.map(({ name }) => ({ host: name, order: { action: "report" } }));
