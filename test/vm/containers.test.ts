@@ -162,7 +162,9 @@ test.skipIf(!isHere)(
 test.skipIf(!isHere)("connect() fails in a container while no server listens", async () => {
   const remoteVip = "$(getent ahostsv4 far | head -n 1 | cut -d ' ' -f 1)";
   for (const host of [remoteVip, ADDRESS.c]) {
-    const output = await inContainer(`exec 3<>/dev/tcp/${host}/${REMOTE_PORTS.closed}`);
+    const output = await inContainer(
+      `exec 3<>/dev/tcp/${host}/${REMOTE_PORTS.closed} && echo open`,
+    );
     const logs = await Promise.all(
       [b, c].map((one) => one.sh("journalctl -u ironmesh-agent -o cat -n 10")),
     );
