@@ -29,6 +29,11 @@ const PROGRAMS: Programs = {
     const admitted = await admitLocally(documents, startOnce, pluginDir);
     return admitted.ok ? { ok: true, value: await runSamples(admitted.value, samples) } : admitted;
   },
+  testPolicies: async (documents, trustDomain) =>
+    (await import("../registry/changes/review/policy-tests.ts")).testPolicies(
+      documents,
+      trustDomain,
+    ),
   tryRedirect: dryRunRedirect,
   kernelGaps: async ({ mode, dns }) => {
     const [{ kernelGaps }, { hostRunner }, { kernelHasIpv6 }] = await Promise.all([

@@ -50,6 +50,7 @@ import { addImport } from "./commands/resources/import.ts";
 import { addPlugin } from "./commands/resources/plugin.ts";
 import { addPolicy } from "./commands/resources/policy.ts";
 import { addRollout } from "./commands/resources/rollout.ts";
+import { addSchema } from "./commands/resources/schema.ts";
 import { addSecret } from "./commands/resources/secret.ts";
 import { addUndo } from "./commands/resources/undo.ts";
 import { addValidate } from "./commands/resources/validate.ts";
@@ -68,6 +69,7 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
     addDelete,
     addDiff,
     addValidate,
+    addSchema,
     addUndo,
     addPolicy,
     addRollout,

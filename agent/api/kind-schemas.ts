@@ -17,6 +17,7 @@ import { listenerSetSchema } from "./gateway-api/listener-set.ts";
 import { namespaceSchema } from "./gateway-api/namespace.ts";
 import { concurrencyLimitSchema } from "./ironmesh/concurrency-limit.ts";
 import { meshConfigSchema } from "./ironmesh/mesh-config.ts";
+import { policyTestSchema } from "./ironmesh/policy-test.ts";
 import { rateLimitSchema } from "./ironmesh/rate-limit.ts";
 import { rolloutSchema } from "./ironmesh/rollout.ts";
 import { taskWorkloadSchema } from "./ironmesh/task-workload.ts";
@@ -64,6 +65,7 @@ export const KIND_SCHEMAS = {
   MeshConfig: meshConfigSchema,
   Workload: workloadSchema,
   TaskWorkload: taskWorkloadSchema,
+  PolicyTest: policyTestSchema,
   KubernetesGateway: kubernetesGatewaySchema,
   GatewayClass: gatewayClassSchema,
   HTTPRoute: httpRouteSchema,

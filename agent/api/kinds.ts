@@ -21,6 +21,7 @@ interface KindInfo {
    * - `endpoints`: it declares Workloads or endpoints.
    * - `gateways`: it declares listeners, or permits their references.
    * - `egress`: it limits the services that workloads see.
+   * - `changes`: the server checks changes of other resources against it.
    * - `mesh`: settings of the whole mesh.
    */
   readonly appliesTo:
@@ -30,6 +31,7 @@ interface KindInfo {
     | "endpoints"
     | "gateways"
     | "egress"
+    | "changes"
     | "mesh";
   /**
    * Only for `workloads`: the effect of a policy in the root namespace that has a selector. It
@@ -44,7 +46,7 @@ interface KindInfo {
    * - `namespace`: hosts with a workload of its namespace. Every host receives a resource that is in
    *   the root namespace or targets a Gateway.
    * - `hosts`: the hosts that it names.
-   * - `none`: the server turns it into Workloads.
+   * - `none`: only the server reads it.
    */
   readonly sentTo: "all" | "namespace" | "hosts" | "none";
   /** The least role that may write the kind. registry/auth/writer-rules.ts restricts writers. */
@@ -341,6 +343,17 @@ const TABLE = {
     role: "admin",
     recompiles: "all",
     ifUnsupported: "deny",
+  },
+  PolicyTest: {
+    ...IRONMESH,
+    plural: "policytests",
+    shortNames: ["pt"],
+    appliesTo: "changes",
+    isReferenced: false,
+    sentTo: "none",
+    role: "writer",
+    recompiles: "all",
+    ifUnsupported: "ignore",
   },
   KubernetesGateway: {
     ...GATEWAY_API,

@@ -1,5 +1,6 @@
 // Compares stored resources with those of a proposal, so that no step overwrites an operator's edit. Pure.
 
+import { withApplySet } from "../../agent/api/operator/apply-set.ts";
 import { readWorkload, refOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepRequest } from "../../agent/api/session/adoption.ts";
@@ -37,7 +38,7 @@ export function editedSince(
  */
 export function isWithin(part: ResourceDocument, whole: ResourceDocument): boolean {
   const contentOf = (document: ResourceDocument) => {
-    const { metadata, spec } = document;
+    const { metadata, spec } = withApplySet(document);
     const services = isWorkload(document) ? { services: servicesOf(document) } : {};
     const { labels = {}, annotations = {} } = metadata;
     return { labels, annotations, spec: { ...(spec as object), ...services } };

@@ -21,7 +21,7 @@ export const withChangeOptions = (command: Command): Command =>
     )
     .option(
       "--force",
-      "store the change even if a writer's resource would exceed its role, or an agent cannot enforce it and would deny more traffic",
+      "store the change even if it breaks a PolicyTest, a writer's resource would exceed its role, or an agent cannot enforce it and would deny more traffic",
     )
     .option(
       "--wait [duration]",

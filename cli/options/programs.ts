@@ -121,6 +121,8 @@ export interface KernelGap {
 }
 
 export interface Programs {
+  /** Runs the PolicyTests among the resources, and returns their failures. */
+  testPolicies(documents: readonly ResourceDocument[], trustDomain: string): Promise<Problem[]>;
   /** agent() and server() resolve when the program has stopped. */
   agent(options: AgentOptions): Promise<void>;
   server(options: ServerOptions): Promise<number>;

@@ -15,11 +15,11 @@ const REVIEWED = `
 abort accessLogging action add address aggression allowCredentials allowHeaders allowMethods allowOrigin allowOrigins
 attempts attributes audiences authority backendRef backendRefs backendRequest backoff baseEjectionTime bind body
 budgetInterval burst by bytes caCertCredentialName caCertCredentialNames caCertificateRefs caCertificates caCrl
-captureMode cipherSuites claim clientCertificate codes command connectTimeout connectionPool consecutive5xxErrors
+captureMode cases cipherSuites claim clientCertificate codes command connectTimeout connectionPool consecutive5xxErrors
 consecutiveErrors consecutiveGatewayErrors consecutiveLocalOriginFailures consistentHash cookie cors corsPolicy cost
 credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denominator derivePort descriptors destination
 destinationSubnets directResponse disableSpanReporting disabled distribute domain dryRun duration egress enableIstioTags enabled
-entries environment exact exec exportTo exposeHeaders expression external externalTracesPerSecond
+entries environment exact exec expect exportTo exposeHeaders expression external externalTracesPerSecond
 failover failoverPriority failureMode failureThreshold fault filter filters
 fixedDelay forwardOriginalToken fraction from fromCookies fromHeaders fromParams gateways group grpc grpcStatus
 h2UpgradePolicy header headers headless host hostname hostnames hosts http http1MaxPendingRequests http2KeepAlive

@@ -54,6 +54,7 @@ const RULES: { readonly [K in Exclude<WritableKind, PolicyKind>]: Rule<K> } & {
   readonly [K in PolicyKind]?: Rule<K>;
 } = {
   ReferenceGrant: () => [], // it only permits references to its own namespace
+  PolicyTest: () => [], // its destinations are in its own namespace
   Telemetry: telemetryViolations,
   VirtualService: virtualServiceViolations,
   HTTPRoute: attachedRouteViolations,

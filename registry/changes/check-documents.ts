@@ -62,7 +62,7 @@ class BoundedProblems {
 }
 
 /** Returns a function that yields to the event loop if it has not done so for TIME_SLICE_MS. */
-function timeSlices(): () => Promise<void> {
+export function timeSlices(): () => Promise<void> {
   let startMs = performance.now();
   return async () => {
     if (performance.now() - startMs < TIME_SLICE_MS) return;

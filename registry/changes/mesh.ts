@@ -51,8 +51,15 @@ import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts
 import { HostReports } from "./host-reports.ts";
 import { lint } from "./lint.ts";
 import { type DeletionRequest, planDeletions } from "./review/deletions.ts";
+import { type ReviewRequest, reviewChange } from "./review/review.ts";
 import { revokeLeftHost, withRevocations } from "./revocation-changes.ts";
-import { type RecordedChange, type Sealing, sealEdits, undoStatus } from "./undo-log.ts";
+import {
+  NOT_UNDOABLE,
+  type RecordedChange,
+  type Sealing,
+  sealEdits,
+  undoStatus,
+} from "./undo-log.ts";
 import { versionSkewProblems } from "./version-skew.ts";
 import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
 
@@ -71,6 +78,7 @@ export interface Refusal {
     | "agents_cannot_run"
     | "not_found"
     | "conflict"
+    | "tests_failed"
     | "plan_changed"
     | "forbidden"
     | "changed_since";
@@ -232,6 +240,7 @@ export class Mesh {
           results,
           titles,
           problems: all,
+          review: { ...request, edits },
           isByWriter: request.isByWriter === true,
           workLimit: request.workLimit,
         });
@@ -289,9 +298,14 @@ export class Mesh {
     compute: (state: MeshState) => Change,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
-      this.#change(by, (state) =>
-        ok({ change: compute(state), results: [], titles: [], problems: [] }),
-      ),
+      this.#change(by, (state) => {
+        const change = compute(state);
+        // A controller dry-runs an operator's step before it starts. Later commits and reverts must not fail a test.
+        const review = by.isDryRun
+          ? { ...by, edits: editsOf(state, change.put, change.remove) }
+          : undefined;
+        return ok({ change, results: [], titles: [], problems: [], review });
+      }),
     );
   }
 
@@ -428,15 +442,13 @@ export class Mesh {
         withStepUndone(state, computed.value, by.user),
         by,
       );
-      const planned = await this.#plan(state, whole);
+      const planned = await this.#approve(state, whole);
       if (!planned.ok) return planned;
-      const blocked = await this.#blocksUndo(state, whole);
-      if (blocked !== undefined) return err(blocked);
-      const { candidate, warnings, adopt } = planned.value;
+      const { candidate, review, adopt } = planned.value;
       const { change, results } = whole;
       const isEmpty = change.actions.length === 0;
       const { epoch, version } = by.isDryRun ? state : candidate.state;
-      const done = ok({ epoch, version, results, warnings });
+      const done = ok({ epoch, version, results, ...review });
       if (isEmpty || by.isDryRun) return done;
       const atMs = clock.wallMs();
       const committed = await this.#deps.store.commit({
@@ -460,6 +472,21 @@ export class Mesh {
       return done;
     }
     return err({ code: "conflict", problems: [] });
+  }
+
+  /** Runs all checks of a change: its plan, the pending step's undo, and the review. */
+  async #approve(state: MeshState, computed: Computed) {
+    const planned = await this.#plan(state, computed);
+    if (!planned.ok) return planned;
+    const blocked = await this.#blocksUndo(state, computed);
+    if (blocked !== undefined) return err(blocked);
+    const reviewed = await reviewChange(state, computed.review, this.settings);
+    if (!reviewed.ok) return reviewed;
+    const warnings = [...planned.value.warnings, ...reviewed.value.warnings];
+    const { change, review } = computed;
+    const deletes = review?.isDryRun && change.remove.length > 0 && this.#deps.cipher;
+    if (deletes && this.#sealedEdits(state, change, 0) === undefined) warnings.push(NOT_UNDOABLE);
+    return ok({ ...planned.value, review: { ...reviewed.value, warnings } });
   }
 
   #withRevocations(state: MeshState, computed: Computed, { user }: Author): Computed {
@@ -552,6 +579,8 @@ export class Mesh {
 }
 
 interface Computed {
+  /** Present for an operator's change of resources. */
+  readonly review?: ReviewRequest | undefined;
   readonly change: Change;
   readonly results: readonly AppliedResource[];
   /** The resources for which the client wants warnings. */

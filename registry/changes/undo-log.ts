@@ -21,6 +21,12 @@ const SEALED_CHARS_MAX = 64_000;
  */
 export const OWN_SECRETS_MS = 3_600_000;
 
+export const NOT_UNDOABLE: Problem = {
+  path: "",
+  reason: "this change is too large for `meshctl undo`: keep the files of the deleted resources",
+  severity: "warning",
+};
+
 /** See registry/keys/secret-cipher.ts. */
 export interface Sealing {
   seal(name: string, text: string): string;

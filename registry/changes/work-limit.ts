@@ -41,14 +41,14 @@ export class WorkLimit {
   admitsExpressions(document: unknown): boolean {
     const celUnits = expressionSizeOf(document);
     this.#expressionUnits += regexSizeIn(document) * WORK_PER_INSTRUCTION + celUnits;
-    this.#record(this.#expressionUnits);
+    this.record(this.#expressionUnits);
     return this.#expressionUnits <= WORK_MAX && celUnits <= STEP_WORK_MAX;
   }
 
   /** False if these changed documents, their services and their endpoints are too many for one step. */
   admits(documents: readonly ResourceDocument[]): boolean {
     const units = documents.reduce((sum, one) => sum + WORK_PER_DOCUMENT + catalogWorkOf(one), 0);
-    this.#record(units);
+    this.record(units);
     return units <= STEP_WORK_MAX;
   }
 
@@ -81,11 +81,11 @@ export class WorkLimit {
       if (error instanceof WorkExceeded) return undefined;
       throw error;
     } finally {
-      this.#record(meter.spent);
+      this.record(meter.spent);
     }
   }
 
-  #record(units: number): void {
+  record(units: number): void {
     this.spent = Math.min(WORK_MAX, Math.max(this.spent, units));
   }
 }

@@ -2,6 +2,7 @@
 // server undoes an overdue step, even after a restart.
 
 import { typeOf } from "../../agent/api/kinds.ts";
+import { applySetOf, withApplySet } from "../../agent/api/operator/apply-set.ts";
 import { sourceOf } from "../../agent/api/operator/discovered.ts";
 import { refOf, titleOf } from "../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
@@ -131,7 +132,9 @@ export class AdoptController {
       by,
       checks,
       phase: "preparing",
-      put: withCreationTimes(documents, stored, nowMs),
+      put: withCreationTimes(documents, stored, nowMs).map((one) =>
+        withApplySet(one, applySetOf(stored.get(refOf(one)))),
+      ),
       remove,
       content,
       isLocating: callersOf({ checks }).length > 0,

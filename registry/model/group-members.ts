@@ -33,7 +33,7 @@ export function withGroupMembers(state: MeshState): MeshState {
     );
     for (const name of hosts) claimedHosts.add(name);
     if (hosts.length === 0) return [];
-    return { document: workloadOf(document, hosts), revision };
+    return { document: workloadOfGroup(document, hosts), revision };
   });
   return { ...state, resources: [...state.resources, ...members] };
 }
@@ -64,7 +64,7 @@ function membersOf(
     .sort();
 }
 
-function workloadOf(group: ResourceDocument, hosts: string[]): ResourceDocument {
+export function workloadOfGroup(group: ResourceDocument, hosts: string[]): ResourceDocument {
   const { template, probe, metadata = {} } = readWorkloadGroup(group);
   const { serviceAccount = DEFAULT_ACCOUNT, ports, weight, locality, network } = template;
   const { name, namespace, creationTimestamp } = group.metadata;

@@ -121,6 +121,7 @@ export class ResourceReach {
         return { scope: "the workloads that serve it", workloads: this.#servers(document) };
       case "ReferenceGrant":
         return { scope: `references to namespace ${namespace}` };
+      case "PolicyTest":
       case "Namespace":
         return { scope: `namespace ${namespace}` };
       case "MeshConfig":

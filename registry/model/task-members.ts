@@ -136,8 +136,7 @@ class Members {
       this.#occupy(document, titleOf(rule));
       this.workloads.push({ document, revision });
     };
-    // This Workload has no hosts. It declares the services even while no task runs.
-    addWorkload(workloadOf(rule, { name: rule.metadata.name }, declarationOf(rule)));
+    addWorkload(workloadOfTasks(rule));
     const capacity = Math.max(0, Math.min(TASKS_PER_RULE_MAX, TASKS_MAX - this.workloads.length));
     if (tasks.length > capacity)
       reasons.push(`selects ${tasks.length} tasks; only ${capacity} fit`);
@@ -285,6 +284,10 @@ const processesOf = ({
   readonly cgroups?: readonly string[] | undefined;
   readonly container?: string | undefined;
 }): readonly string[] => (container === undefined ? cgroups : [`container ${container}`]);
+
+/** The Workload without hosts that declares a TaskWorkload's services, even while no task runs. */
+export const workloadOfTasks = (rule: ResourceDocument): ResourceDocument =>
+  workloadOf(rule, { name: rule.metadata.name }, declarationOf(rule));
 
 function declarationOf(rule: ResourceDocument): WorkloadSpec {
   const { serviceAccount, services = [] } = readTaskWorkload(rule);

@@ -94,6 +94,23 @@ test("a step is stored only when its own host reports it confirmed; other hosts 
   expect(await storedAndGranted("first")).toEqual([true, true]);
 });
 
+test("a step that breaks a PolicyTest does not start", async () => {
+  const plain = workload("tested", 3_100);
+  const services = [{ name: "tested", ports: [{ port: 7_100 }] }];
+  const tested = { ...plain, spec: { ...plain.spec, services } };
+  const cases = [{ from: "plaintext", to: "tested", expect: "ALLOW" }];
+  await mesh.apply([tested, { ...plain, kind: "PolicyTest", spec: { cases } }]);
+  const denying = {
+    ...plain,
+    apiVersion: "security.istio.io/v1",
+    kind: "AuthorizationPolicy",
+    spec: {},
+  };
+  const { body } = await start("tested", 60_000, { put: [tested, denying] });
+  expect(body.error.problems).toMatchObject([{ document: "PolicyTest default/tested" }]);
+  await mesh.request("DELETE", "/v1/resources/ironmesh.dev%2Fv1/PolicyTest/default/tested");
+});
+
 test("a step does not overwrite an operator's edit", async () => {
   const id = await watching("edited");
   await mesh.apply([workload("edited", 3_000)]);

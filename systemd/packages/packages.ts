@@ -14,6 +14,7 @@ import {
 } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { gzipSync } from "node:zlib";
+import { resourceSchemaText } from "../../agent/api/json-schema.ts";
 import { completionScript } from "../../cli/commands/completion.ts";
 import { meshctlHelp } from "../../cli/run.ts";
 import {
@@ -108,7 +109,7 @@ function layOut(input: PackageInput, tree: string, sbom: string): readonly strin
 }
 
 /**
- * The man pages, the shell completions and all of docs/, by installed path. The pages stay
+ * The man pages, the shell completions, the JSON Schema and all of docs/, by installed path. The pages stay
  * uncompressed, because messages name their paths.
  */
 export function documentation(version: string): Record<string, string | Uint8Array> {
@@ -123,6 +124,7 @@ export function documentation(version: string): Record<string, string | Uint8Arr
       `/usr/share/man/man1/${name}.gz`,
       gzipSync(text, { level: 9 }),
     ]),
+    ["/usr/share/ironmesh/resources.schema.json", resourceSchemaText()],
     ["/usr/share/bash-completion/completions/meshctl", completionScript(help, "bash")],
     // Debian's zsh searches the first directory, and Red Hat's the second.
     ["/usr/share/zsh/vendor-completions/_meshctl", zsh],

@@ -28,7 +28,7 @@ const METADATA = ["name", "namespace", "labels", "annotations"];
  * Kubernetes bookkeeping fields, as printed by `kubectl get -o yaml`. They do not affect traffic.
  * `meshctl get -o yaml` also prints the first one.
  */
-const BOOKKEEPING_FIELDS = [
+export const BOOKKEEPING_FIELDS = [
   "creationTimestamp",
   "uid",
   "resourceVersion",

@@ -46,7 +46,7 @@ export const targetRefs = nonEmptyList(targetRef)
     "Alternative to a selector: applies the policy to calls to these Services and to clients of these Gateways. Clients without an agent do not identify the Service, so the policy applies to all their traffic to the same app port. `targetRef` stands for a list of one. Default: all.",
   );
 
-const KINDS_WITH_TARGET_REF = [
+export const KINDS_WITH_TARGET_REF = [
   "AuthorizationPolicy",
   "RequestAuthentication",
   "Telemetry",

@@ -1,13 +1,14 @@
 // The `meshctl policy` commands, which work on authorization policies as a whole.
 import type { AddCommand } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
+import { addPolicyTest } from "./policy-test.ts";
 
-const SUBCOMMANDS: readonly AddCommand[] = [];
+const SUBCOMMANDS: readonly AddCommand[] = [addPolicyTest];
 
 export const addPolicy: AddCommand = (program, cli) => {
   const policy = program
     .command("policy")
-    .summary("test and suggest authorization policies")
+    .summary("manage authorization policies")
     .description("Tests authorization policies, and suggests policies for recorded traffic.");
   for (const add of SUBCOMMANDS) add(policy, cli);
   examples(policy, "meshctl policy test -f mesh/ -R");

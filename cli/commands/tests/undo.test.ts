@@ -44,7 +44,7 @@ test.each([
   ["a creation", () => mesh.apply([policy("new", { rules: [{}] })]), ["created"]],
   ["an update", () => mesh.apply([route("2s", "s3cret-2")]), ["changed"]],
   ["a deletion", () => run("meshctl delete vs orders"), ["deleted"]],
-  ["the deletion of an empty spec", () => run("meshctl delete ap nothing"), ["deleted"]],
+  ["the deletion of an empty spec", () => run("meshctl delete ap nothing --yes"), ["deleted"]],
   ["a mixed apply", () => mesh.apply([route("3s"), policy("new", {})]), ["changed", "created"]],
 ] as const)(
   "the shown command undoes %s, with secrets and creation times",

@@ -56,7 +56,7 @@ export class Operator {
   }
 
   async delete(kind: string, name: string): Promise<void> {
-    await this.runOrThrow("delete", kind, name);
+    await this.runOrThrow("delete", kind, name, "--yes");
   }
 
   /** `address`: the host's address. Default: the server uses the source address of the join request. */

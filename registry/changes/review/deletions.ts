@@ -1,8 +1,7 @@
 // Computes the resources that an apply deletes, and the ApplySet of those that it stores (ADR 131).
 // Pure: Mesh runs it on the state that it is about to change.
-import { createHash } from "node:crypto";
 import { APPLY_SET, applySetOf, withApplySet } from "../../../agent/api/operator/apply-set.ts";
-import type { ApplyRequest, OpenedWorkload } from "../../../agent/api/operator/operator-api.ts";
+import type { ApplyRequest } from "../../../agent/api/operator/operator-api.ts";
 import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
@@ -72,15 +71,6 @@ const prunable = (
         .filter((one) => applySetOf(one) === applySet.name && !applied.has(refOf(one)))
     : [];
 
-/** See ApplyResponse.planId. */
-export const planIdOf = (
-  remove: readonly ResourceKey[],
-  opened: readonly OpenedWorkload[],
-): string =>
-  createHash("sha256")
-    .update(JSON.stringify([remove.map(keyText), opened]))
-    .digest("hex");
-
 function membershipProblem(
   document: ResourceDocument,
   stored: ResourceDocument | undefined,
@@ -97,6 +87,8 @@ function membershipProblem(
         );
   if (written !== undefined && written !== (applySet?.name ?? owner))
     return problem(document, `has the annotation ${APPLY_SET}, which is not used: give --applyset`);
+  if (stored !== undefined && owner === undefined && applySet !== undefined)
+    return problem(document, `already exists, and joins the ApplySet ${applySet.name}`);
   if (owner === undefined || applySet !== undefined) return undefined;
   return canonicalJson(stored?.spec) === canonicalJson(document.spec)
     ? undefined

@@ -361,6 +361,12 @@ function errorResponseOf({
       return [404, code, "there is no such resource: see `meshctl get all`"];
     case "changed_since":
       return [409, code, "nothing was undone: undo the later changes first, the newest first"];
+    case "tests_failed":
+      return [
+        409,
+        code,
+        "nothing was changed: a PolicyTest fails. Correct the change, or update the test in the same change",
+      ];
     case "plan_changed":
       return [
         409,

@@ -226,7 +226,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           query: { to: { workload: "default/logs", port: DATAGRAMS.echo } },
         });
         // An existing flow is re-evaluated, so the client needs no new socket.
-        await on.mesh.meshctl("delete", "authorizationpolicy", "client-only");
+        await on.mesh.meshctl("delete", "authorizationpolicy", "client-only", "--yes");
         await eventually("the previously denied client gets a reply", async () => {
           return (
             (await on.sendToLogs(on.stranger, { socket: "refused", withinMs: 300 })).length === 1

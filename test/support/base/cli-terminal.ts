@@ -32,6 +32,7 @@ const NO_PROGRAMS: Programs = {
   },
   tryRedirect: unexpected,
   kernelGaps: unexpected,
+  testPolicies: unexpected,
   refuseHost: unexpected,
 };
 

@@ -1,0 +1,53 @@
+// Implements `meshctl policy test`: runs the PolicyTests of resource files without a server.
+import { specOf } from "../../../agent/api/resource.ts";
+import { CommandFailure, EXIT_FAILED } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  type CommandContext,
+  type FileOptions,
+  type OutputOptions,
+  withFiles,
+  withOutput,
+} from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
+import { print } from "../../output/output.ts";
+import { printProblems, readValidFiles } from "../resource-files.ts";
+
+interface TestOptions extends FileOptions, OutputOptions {
+  readonly trustDomain: string;
+}
+
+export const addPolicyTest: AddCommand = (policy, cli) => {
+  const command = policy
+    .command("test")
+    .summary("run the PolicyTests in resource files")
+    .description(
+      "Evaluates each PolicyTest against the workloads and policies in the files, without a server. Exits with 1 if a case fails, or if the files contain no test.",
+    )
+    .option("--trust-domain <name>", "trust domain of the mesh, if policies name it", "mesh.local")
+    .action((options: TestOptions) => runTests(cli, options));
+  withOutput(withFiles(command));
+  examples(command, "meshctl policy test -f mesh/ -R");
+};
+
+async function runTests(cli: CommandContext, options: TestOptions): Promise<void> {
+  const { terminal, programs } = cli;
+  const { resources, locate } = await readValidFiles(options, terminal);
+  const cases = resources.flatMap((one) =>
+    one.kind === "PolicyTest" ? specOf(one, "PolicyTest").cases : [],
+  ).length;
+  if (cases === 0)
+    throw new CommandFailure(
+      "the files contain no PolicyTest",
+      "add -R to read subdirectories, or write a test",
+    );
+  const failures = (await programs.testPolicies(resources, options.trustDomain)).map(locate);
+  const failed = new Set(failures.map(({ document, path }) => `${document} ${path}`)).size;
+  if (failed > 0) cli.setExitCode(EXIT_FAILED);
+  if (options.output === "table") await printProblems(failures, terminal);
+  await print(terminal, options.output, { cases, failed, failures }, () => ({
+    columns: [],
+    rows: [],
+    empty: failed > 0 ? `${failed} of ${cases} cases failed` : `${cases} of ${cases} cases passed`,
+  }));
+}

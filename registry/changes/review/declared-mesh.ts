@@ -1,0 +1,62 @@
+// The workloads and policies that resources declare, without hosts, grants or discovered data. Checks
+// on this view give the same result offline, and no host or source can influence them.
+import { isKindWith, kindOf } from "../../../agent/api/kinds.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import { ProblemList } from "../../../agent/policy/compile/inputs/rule.ts";
+import { type Sources, sortSources } from "../../../agent/policy/compile/inputs/sources.ts";
+import { policyTargetOf } from "../../../agent/policy/compile/workloads/workloads.ts";
+import { HostResolver } from "../../../agent/policy/match/hosts.ts";
+import { workloadOfGroup } from "../../model/group-members.ts";
+import { asSentToAgents } from "../../model/selected-hosts.ts";
+import { workloadOfTasks } from "../../model/task-members.ts";
+
+export type DeclaredWorkload = ReturnType<typeof policyTargetOf>;
+
+export const WORKLOAD_KINDS: readonly string[] = ["Workload", "WorkloadGroup", "TaskWorkload"];
+const ACCESS_KINDS = [
+  ...WORKLOAD_KINDS,
+  "AuthorizationPolicy",
+  "PeerAuthentication",
+  "ServiceEntry",
+  "MeshConfig",
+];
+
+/** True for the kinds that declare listeners, whose workloads may be in other namespaces. */
+export const configuresGateways = (document: ResourceDocument): boolean =>
+  isKindWith(kindOf(document), "appliesTo", "gateways") && document.kind !== "ReferenceGrant";
+
+/** True for the kinds that determine a workload's ports, and the clients that it admits. */
+export const affectsAccess = (document: ResourceDocument): boolean =>
+  ACCESS_KINDS.includes(document.kind) || configuresGateways(document);
+
+export class DeclaredMesh {
+  /** Each WorkloadGroup and TaskWorkload is one Workload here. */
+  readonly documents: readonly ResourceDocument[];
+  readonly sources: Sources;
+  readonly #rules: ReadonlyMap<string, Sources["Workload"]>;
+  readonly #workloads = new Map<string, readonly DeclaredWorkload[]>();
+
+  constructor(documents: readonly ResourceDocument[]) {
+    this.documents = documents.filter(affectsAccess).map(asWorkload);
+    this.sources = sortSources(this.documents, new ProblemList());
+    this.#rules = Map.groupBy(this.sources.Workload, ({ namespace }) => namespace);
+  }
+
+  workloadsIn(namespace: string): readonly DeclaredWorkload[] {
+    const known = this.#workloads.get(namespace);
+    if (known !== undefined) return known;
+    const hosts = new HostResolver([]);
+    const ServiceEntry = this.sources.ServiceEntry.filter(({ spec }) => spec.workloadSelector);
+    const sources = { ...this.sources, ServiceEntry };
+    const found = (this.#rules.get(namespace) ?? []).map((one) =>
+      policyTargetOf(one, sources, hosts),
+    );
+    this.#workloads.set(namespace, found);
+    return found;
+  }
+}
+
+function asWorkload(document: ResourceDocument): ResourceDocument {
+  if (document.kind === "WorkloadGroup") return workloadOfGroup(document, []);
+  return document.kind === "TaskWorkload" ? workloadOfTasks(document) : asSentToAgents(document);
+}

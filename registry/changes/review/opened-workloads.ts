@@ -1,0 +1,99 @@
+// Finds the workloads that a change opens. As in Istio, a port without an ALLOW policy admits every
+// client. So a deletion, or a new selector, label, action or dry-run annotation, can open one.
+import type { OpenedWorkload } from "../../../agent/api/operator/operator-api.ts";
+import { titleOf } from "../../../agent/api/resource.ts";
+import type { MeshSettings } from "../../../agent/api/session/session.ts";
+import { compileAuthorization } from "../../../agent/policy/compile/workloads/authorization.ts";
+import { policyScopeOf } from "../../../agent/policy/compile/workloads/policy-targets.ts";
+import { isInScope } from "../../../agent/policy/policy-scope.ts";
+import type { Edit } from "../../model/edits.ts";
+import { timeSlices } from "../check-documents.ts";
+import type { DeclaredMesh, DeclaredWorkload } from "./declared-mesh.ts";
+
+type Policies = DeclaredMesh["sources"]["AuthorizationPolicy"];
+
+/** Yields to the event loop between workloads. */
+export async function openedWorkloads(
+  [before, after]: readonly [DeclaredMesh, DeclaredMesh],
+  edits: readonly Edit[],
+  mesh: MeshSettings,
+): Promise<OpenedWorkload[]> {
+  const [old, now] = [policiesOf(before), policiesOf(after)];
+  const titles = new Set(edits.map(({ subject }) => titleOf(subject)));
+  const edited = [...old, ...now].filter(({ title }) => titles.has(title));
+  const successors = new Map(workloadsOf(after).map((one) => [one.title, one]));
+  const opened: OpenedWorkload[] = [];
+  const yieldIfDue = timeSlices();
+  for (const one of workloadsOf(before)) {
+    await yieldIfDue();
+    const next = successors.get(one.title);
+    const isSame = next !== undefined && targetKey(one) === targetKey(next);
+    if (isSame && !edited.some((policy) => policyScopeOf(policy, one, mesh.rootNamespace)))
+      continue;
+    opened.push(...compare(one, accessOf(one, old, mesh), next ? accessOf(next, now, mesh) : []));
+  }
+  return opened;
+}
+
+const workloadsOf = (mesh: DeclaredMesh): DeclaredWorkload[] =>
+  [...new Set(mesh.sources.Workload.map(({ namespace }) => namespace))].flatMap((namespace) =>
+    mesh.workloadsIn(namespace),
+  );
+
+const targetKey = ({ labels, backs, serves }: DeclaredWorkload): string =>
+  JSON.stringify([labels, backs, serves]);
+
+/** Retains only a rule that matches everything, so that large policies cost nothing to compile. */
+const policiesOf = ({ sources }: DeclaredMesh): Policies =>
+  sources.AuthorizationPolicy.map((one) => {
+    const matchesAll = one.spec.rules?.some(
+      ({ from, to, when }) => !from?.length && !to?.length && !when?.length,
+    );
+    return { ...one, spec: { ...one.spec, rules: matchesAll ? [{}] : [] } };
+  });
+
+/** One service or gateway host on one port. Policies with `targetRefs` distinguish them. */
+interface Access {
+  readonly port: number;
+  readonly host: string;
+  readonly isOpen: boolean;
+}
+
+function accessOf(workload: DeclaredWorkload, policies: Policies, mesh: MeshSettings): Access[] {
+  const { allow } = compileAuthorization(policies, workload, mesh);
+  const at = (called: Parameters<typeof isInScope>[1], host: string): Access => {
+    const scoped = allow.filter((policy) => isInScope(policy, called, host));
+    const isOpen = scoped.length === 0 || scoped.some(({ rules }) => rules.length > 0);
+    return { port: called.port, host, isOpen };
+  };
+  return [
+    ...workload.backs.flatMap(({ ports, hosts }) =>
+      ports.flatMap((port) => hosts.map((service) => at({ port, service }, service))),
+    ),
+    ...workload.serves.flatMap((listener) => listener.hosts.map((host) => at(listener, host))),
+  ];
+}
+
+function compare(
+  { namespace, name, spec }: DeclaredWorkload,
+  before: readonly Access[],
+  after: readonly Access[],
+): OpenedWorkload[] {
+  const keyOf = ({ port, host }: Access): string => `${port} ${host}`;
+  const wasOpen = new Set(before.filter(({ isOpen }) => isOpen).map(keyOf));
+  const restricted = new Set(before.filter(({ isOpen }) => !isOpen).map(({ port }) => port));
+  if (restricted.size === 0) return [];
+  const open = new Set(
+    after.filter((one) => one.isOpen && !wasOpen.has(keyOf(one))).map(({ port }) => port),
+  );
+  const declared = new Set(after.map(({ port }) => port));
+  // An app still listens on a port that leaves the mesh, but a gateway closes it.
+  const undeclared = spec.process.agent
+    ? []
+    : [...restricted].filter((port) => !declared.has(port));
+  const workload = `${namespace}/${name}`;
+  return [
+    { workload, ports: [...open], isUndeclared: false },
+    { workload, ports: undeclared, isUndeclared: true },
+  ].filter(({ ports }) => ports.length > 0);
+}

@@ -1,0 +1,138 @@
+// Checks an operator's change of resources: it must pass the stored PolicyTests, and match its dry run.
+// Changes of hosts, grants and discovered data, and automatic reverts, are never checked here.
+import { createHash } from "node:crypto";
+import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
+import { readWorkload, refOf, specOf, titleOf } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import type { MeshSettings } from "../../../agent/api/session/session.ts";
+import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
+import { withPendingStep } from "../../model/adoption-steps.ts";
+import type { Edit } from "../../model/edits.ts";
+import type { MeshState } from "../../store/store.ts";
+import { WORK_MAX, type WorkLimit } from "../work-limit.ts";
+import {
+  affectsAccess,
+  configuresGateways,
+  DeclaredMesh,
+  WORKLOAD_KINDS,
+} from "./declared-mesh.ts";
+import { openedWorkloads } from "./opened-workloads.ts";
+import { clientOf, isPolicyTest, PolicyTestRunner } from "./policy-tests.ts";
+
+const LISTED_FAILURES_MAX = 100;
+
+export interface ReviewRequest {
+  readonly edits: readonly Edit[];
+  readonly isDryRun: boolean;
+  /** Turns failing tests into warnings. */
+  readonly isForced?: boolean;
+  readonly planId?: string | undefined;
+  readonly workLimit?: WorkLimit | undefined;
+}
+type Review = Pick<ApplyResponse, "warnings" | "opened" | "planId">;
+interface Rejection {
+  readonly code: "tests_failed" | "plan_changed";
+  readonly problems: readonly Problem[];
+}
+
+/** Without a request, the change is not an operator's, and passes. */
+export async function reviewChange(
+  state: MeshState,
+  request: ReviewRequest | undefined,
+  mesh: MeshSettings,
+): Promise<Result<Review, Rejection>> {
+  if (request === undefined) return ok({ warnings: [] });
+  const { edits, isDryRun } = request;
+  const found = new Map<string, Problem>();
+  // A pending step is later committed or reverted without a check, so both outcomes must pass.
+  for (const base of new Set([state, withPendingStep(state)]))
+    for (const one of await testProblems(base, request, mesh)) found.set(JSON.stringify(one), one);
+  const errors = [...found.values()].filter(({ severity }) => severity === "error");
+  if (errors.length > 0)
+    return err({ code: "tests_failed", problems: errors.slice(0, LISTED_FAILURES_MAX) });
+  const warnings = [...found.values()].slice(0, LISTED_FAILURES_MAX);
+  if (!isDryRun && request.planId === undefined) return ok({ warnings });
+  const opened = await openedBy(state, edits, mesh);
+  const deleted = edits.flatMap(({ subject, after }) => (after ? [] : refOf(subject)));
+  const planId = createHash("sha256")
+    .update(JSON.stringify([deleted, opened]))
+    .digest("hex");
+  if ((request.planId ?? planId) !== planId) return err({ code: "plan_changed", problems: [] });
+  return ok({ warnings, ...(opened.length > 0 && { opened }), ...(isDryRun && { planId }) });
+}
+
+function documentsOf({ resources }: MeshState, edits: readonly Edit[] = []): ResourceDocument[] {
+  const refs = new Set(edits.map(({ subject }) => refOf(subject)));
+  const stored = resources.map(({ document }) => document);
+  return [
+    ...stored.filter((one) => !refs.has(refOf(one))),
+    ...edits.flatMap(({ after }) => after ?? []),
+  ];
+}
+
+function openedBy(state: MeshState, edits: readonly Edit[], mesh: MeshSettings) {
+  const hasPolicy = state.resources.some(({ document }) => document.kind === "AuthorizationPolicy");
+  if (!hasPolicy || !edits.some(({ subject }) => affectsAccess(subject))) return [];
+  const [before, after] = [documentsOf(state), documentsOf(state, edits)];
+  return openedWorkloads([new DeclaredMesh(before), new DeclaredMesh(after)], edits, mesh);
+}
+
+/**
+ * A failure is an error if the change writes the test, or breaks it from its own namespace or the
+ * whole mesh's configuration. Any other failure is a warning, so that a test cannot block another team.
+ */
+async function testProblems(
+  state: MeshState,
+  { edits, isForced, workLimit }: ReviewRequest,
+  mesh: MeshSettings,
+): Promise<Problem[]> {
+  const written = new Set(
+    edits.flatMap(({ after }) => (after && isPolicyTest(after) ? titleOf(after) : [])),
+  );
+  if (written.size === 0 && !state.resources.some(({ document }) => isPolicyTest(document)))
+    return [];
+  const subjects = edits
+    .map(({ subject }) => subject)
+    .filter((one) => affectsAccess(one) || isPolicyTest(one));
+  const touched = new Set(subjects.map(namespaceOf));
+  const isMeshWide = touched.has(mesh.rootNamespace) || subjects.some(configuresGateways);
+  const mayBlock = (test: ResourceDocument): boolean =>
+    isMeshWide || touched.has(namespaceOf(test));
+  const clients = new Set(edits.filter(changesIdentity).map(({ subject }) => namespaceOf(subject)));
+  const hasClient = (test: ResourceDocument): boolean =>
+    specOf(test, "PolicyTest").cases.some((one) =>
+      clients.has(clientOf(one, namespaceOf(test))[0]),
+    );
+  const after = documentsOf(state, edits);
+  const tests = after.filter((one) => isPolicyTest(one) && (mayBlock(one) || hasClient(one)));
+  const run = async (documents: readonly ResourceDocument[], some: readonly ResourceDocument[]) => {
+    if (some.length === 0) return [];
+    const runner = new PolicyTestRunner(new DeclaredMesh(documents), mesh);
+    const failures = await runner.run(some, workLimit && WORK_MAX);
+    workLimit?.record(runner.spent);
+    return failures;
+  };
+  const failures = await run(after, tests);
+  const failed = new Set(failures.map(({ problem }) => problem.document));
+  const stored = tests.filter(
+    (one) => mayBlock(one) && failed.has(titleOf(one)) && !written.has(titleOf(one)),
+  );
+  const blocking = new Set(stored.map(titleOf));
+  const earlier = new Set((await run(documentsOf(state), stored)).map(({ key }) => key));
+  return failures.map(({ problem, key, isForeign }) => {
+    const { document = "" } = problem;
+    const isBroken = blocking.has(document) && !isForeign && !earlier.has(key);
+    return !isForced && (written.has(document) || isBroken)
+      ? problem
+      : { ...problem, severity: "warning" };
+  });
+}
+
+const namespaceOf = ({ metadata }: ResourceDocument): string => metadata.namespace;
+
+/** Only an admin can make such an edit. */
+function changesIdentity({ before, after }: Edit): boolean {
+  if (before === undefined || !WORKLOAD_KINDS.includes(before.kind)) return false;
+  if (after?.kind !== "Workload") return true;
+  return readWorkload(before).serviceAccount !== readWorkload(after).serviceAccount;
+}
