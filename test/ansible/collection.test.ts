@@ -2,12 +2,21 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import { runOrThrow } from "../../cli/demo/lab/shell.ts";
 import { eventually } from "../support/hosts/hosts.ts";
 import { opensslCa } from "../support/security/openssl-ca.ts";
+import { app } from "../support/server/resource-repository.ts";
 import { ANSIBLE_VERSIONS, Ansible, changesOf } from "./ansible.ts";
 
 setDefaultTimeout(900_000);
@@ -107,7 +116,6 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
         mesh_server_resources: files,
         mesh_server_executable: MESHCTL,
         mesh_server_contexts: join(directory, "context.json"),
-        mesh_server_record: join(directory, "record.json"),
       });
       return ["localhost,", write("play.yml", JSON.stringify([play])), ...variables];
     };
@@ -136,7 +144,7 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       expect(changesOf(play)).toEqual([1]);
       expect(play.stdout).toContain("AuthorizationPolicy/default/b2 created");
       expect(await stored()).toEqual(["manual"]);
-      expect(existsSync(join(directory, "record.json"))).toBe(false);
+      expect(play.stdout).toContain("+   name: b2");
     });
 
     test("two files with the same name are both applied, once", async () => {
@@ -172,33 +180,36 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       expect(await stored()).toEqual(["a1", "b2", "manual"]);
     });
 
-    test("an empty list deletes only the resources that the role applied", async () => {
-      await meshctl(["apply", "-f", "-"], policies("a2"));
-      await ansible.play(...argsOf([]));
-      expect(await stored()).toEqual(["a2", "manual"]);
+    test("an empty list fails, and so does a resource of another set", async () => {
+      expect((await ansible.tryPlay(...argsOf([]))).stdout).toContain("is empty");
+      const other = [
+        ...argsOf([write("shop.yaml", policies("a1"))]),
+        "-e",
+        "mesh_server_resource_set=shop",
+      ] as const;
+      expect((await ansible.tryPlay(...other)).stdout).toContain("belongs to the ApplySet default");
+      await ansible.play(...other, "-e", "mesh_server_resources_force_conflicts=true");
+      expect(await stored()).toEqual(["a1", "b2", "manual"]);
     });
 
-    test("a Namespace, whose apiVersion has no group, is deleted when it leaves the files", async () => {
-      const namespace = "apiVersion: v1\nkind: Namespace\nmetadata: { name: store }\n";
-      await ansible.play(...argsOf([write("namespace.yaml", namespace)]));
-      expect(await stored()).toEqual(["a2", "manual", "store"]);
-      await ansible.play(...argsOf([]));
-      expect(await stored()).toEqual(["a2", "manual"]);
-    });
-
-    test("a resource set warns when it adopts a resource, and deletes none of another set", async () => {
-      const playSet = (name: string, ...names: string[]) =>
-        ansible.play(
-          ...argsOf([write(`${name}.yaml`, policies(...names))]),
-          ...["-e", `mesh_server_resource_set=${name}`],
-        );
-      const { stderr } = await playSet("shop", "a2", "shared", "shop");
-      expect(stderr.replaceAll(/\s+/g, " ").match(/default\/\w+ already exists/g)).toEqual([
-        "default/a2 already exists",
-      ]);
-      await playSet("billing", "billing", "shared");
-      await playSet("shop", "shop");
-      expect(await stored()).toEqual(["billing", "manual", "shared", "shop"]);
+    test("a directory is synced recursively, and opens a workload only with a confirmation", async () => {
+      const args = argsOf([dirname(write("repo/web.json", JSON.stringify(app("web", "shop"))))]);
+      const policy = write("repo/teams/a/policy.yml", policies("closed, namespace: shop"));
+      write(
+        "repo/teams/a/namespace.yml",
+        "{ apiVersion: v1, kind: Namespace, metadata: { name: shop } }",
+      );
+      write("repo/.git/other.json", "{}");
+      write("repo/old.bak", "");
+      symlinkSync("..", join(directory, "repo/teams/loop"));
+      expect((await ansible.play(...args)).stderr).toContain("old.bak");
+      rmSync(dirname(policy), { recursive: true });
+      expect((await ansible.tryPlay(...args)).stdout).toContain(
+        "opens workloads to all clients: shop/web",
+      );
+      expect(await stored()).toEqual(["a1", "closed", "manual", "shop", "web"]);
+      await ansible.play(...args, "-e", "mesh_server_resources_confirm=true");
+      expect(await stored()).toEqual(["a1", "manual", "web"]);
     });
   });
 });

@@ -7,6 +7,8 @@ mesh_server_cluster: "{{ groups['mesh_server'] | default([inventory_hostname]) }
 mesh_server_consul_token: ""
 mesh_server_vault_credential: ""
 mesh_server_resource_set: default
+mesh_server_resources_confirm: false
+mesh_server_resources_force_conflicts: false
 mesh_server_purge: false
 mesh_server_backup_recipients: []
 mesh_server_backup_schedule: daily

@@ -57,13 +57,21 @@ argument_specs:
         type: list
         elements: path
         description:
-          - Resource files on the control node.
+          - Resource files and directories on the control node. Directories are read recursively. The list must not be empty.
           - A resource that an earlier run applied is deleted when it is no longer in these files.
           - If the variable is undefined, the role applies and deletes nothing.
       mesh_server_resource_set:
         type: str
         default: default
         description: The name of this list of resources. A run deletes only resources of its own set, so each playbook with another list needs its own name.
+      mesh_server_resources_confirm:
+        type: bool
+        default: false
+        description: Confirms a change that opens workloads to all clients, or a staged change that breaks live calls. Set it for one run.
+      mesh_server_resources_force_conflicts:
+        type: bool
+        default: false
+        description: Takes over resources that belong to another set. Set it for one run.
       mesh_server_cluster: *cluster
   context:
     short_description: Prints where the operator's context is, and how to log in.

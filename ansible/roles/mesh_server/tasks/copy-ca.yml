@@ -1,20 +1,13 @@
 ---
 # Copies the CA from mesh_server_ca_source to this server, through the control node.
-- name: Look for the list of applied resources
-  ansible.builtin.stat:
-    path: "{{ mesh_server_record }}"
-  delegate_to: "{{ mesh_server_ca_source }}"
-  register: mesh_server_source_record
-
 # root.pem is last: the next run repeats an interrupted copy, because that file is missing.
-- name: Read the CA and the list of applied resources
+- name: Read the CA
   ansible.builtin.slurp:
     src: "{{ item }}"
   delegate_to: "{{ mesh_server_ca_source }}"
   loop: >-
     {{
-      ([mesh_server_record] if mesh_server_source_record.stat.exists else [])
-      + ['trust-domain', 'mesh-secret', 'intermediate.pem', 'root.pem']
+      ['trust-domain', 'mesh-secret', 'intermediate.pem', 'root.pem']
       | map('regex_replace', '^', mesh_server_state ~ '/ca/') | list
     }}
   register: mesh_server_shared
@@ -29,11 +22,11 @@
     group: ironmesh-server
     mode: "0700"
 
-- name: Write the CA and the list of applied resources
+- name: Write the CA
   ansible.builtin.copy:
     content: "{{ item.content | b64decode | string }}"
     dest: "{{ item.item }}"
-    owner: "{{ 'root' if item.item == mesh_server_record else 'ironmesh-server' }}"
+    owner: ironmesh-server
     group: root
     mode: "0600"
   loop: "{{ mesh_server_shared.results }}"

@@ -36,7 +36,7 @@
        mesh_server_vault_credential_file, mesh_server_contexts]
       + ([] if mesh_server_agent.stat.exists else ['/usr/local/bin/meshctl', '/etc/ironmesh'])
       + [mesh_server_plugin_dir]
-      + ([mesh_server_state, mesh_server_record] if mesh_server_purge | bool else [])
+      + ([mesh_server_state] if mesh_server_purge | bool else [])
       + (['/var/lib/ironmesh'] if mesh_server_purge | bool and not mesh_server_agent.stat.exists else [])
     }}
   notify: Reload systemd

@@ -5,8 +5,6 @@ mesh_server_config: /etc/ironmesh/server.conf
 mesh_server_contexts: /etc/ironmesh/operator.json
 # Each server has its own operator, because a new token for an operator revokes the previous one.
 mesh_server_operator: ansible-{{ inventory_hostname | regex_replace('[^A-Za-z0-9._-]', '-') | truncate(56, true, '', 0) }}
-# Lists the resources that the role has applied, so that it can delete them later.
-mesh_server_record: /var/lib/ironmesh/ansible-resources.json
 mesh_server_consul_token_file: /etc/ironmesh/consul-token
 mesh_server_vault_credential_file: /etc/ironmesh/vault-credential
 mesh_server_others: "{{ mesh_server_cluster | reject('eq', inventory_hostname) | list }}"
