@@ -318,6 +318,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
         pool: pool.list,
         revocations,
         explain: (id) => explainHandler.explain(id),
+        callRecord: () => threads.callRecord(),
         tap: async (tap) => (await taps.load()).read(tap),
         upgrade: (order) => upgrade.builds.order(order),
         ownReport: async () => {

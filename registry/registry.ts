@@ -79,6 +79,7 @@ import { ModuleLibrary, STORED_BYTES_MAX } from "./plugins/module-library.ts";
 import { Hub } from "./push/hub.ts";
 import { MeshSessions } from "./push/mesh-sessions.ts";
 import { Quotas } from "./quota/quotas.ts";
+import { predict } from "./replay/predict.ts";
 import { createRoutes } from "./routes.ts";
 import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
@@ -268,7 +269,17 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const returnGraceMs = config.returnGraceMs ?? RETURN_GRACE_DEFAULT_MS;
     const mesh: Mesh = new Mesh(
       { settings },
-      { ...deps, store, catalog, hub, meshSessions, cipher, admitPlugins, returnGraceMs },
+      {
+        ...deps,
+        store,
+        catalog,
+        hub,
+        meshSessions,
+        cipher,
+        admitPlugins,
+        returnGraceMs,
+        predict: (change) => predict(change, { hub, others, clock }),
+      },
     );
     await mesh.open();
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });

@@ -18,6 +18,7 @@ import {
   statusesShareOf,
 } from "./push/mesh-sessions.ts";
 import { usageQuery } from "./quota/quotas.ts";
+import { callsQuery, callsShareOf } from "./replay/host-records.ts";
 import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
 
 type RoutesDeps = Omit<Parameters<typeof createApp>[0], "backupRoutes"> &
@@ -51,6 +52,7 @@ function topicsOf(deps: RoutesDeps) {
     capabilities: async () => capabilitiesShareOf(hub),
     traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
     quotas: topic(usageQuery, (query) => quotas.usageHere(query)),
+    calls: topic(callsQuery, ({ hosts }) => callsShareOf(hub, hosts)),
     minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
   };
 }

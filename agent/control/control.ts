@@ -87,6 +87,7 @@ export interface ControlDeps {
   readonly onRemoved?: SessionDeps["onRemoved"];
   readonly ownReport?: SessionDeps["ownReport"];
   readonly upgrade?: SessionDeps["upgrade"];
+  readonly callRecord?: SessionDeps["callRecord"];
   readonly tap?: SessionDeps["tap"];
   /** Called before the first snapshot. The access stays usable after stop(). */
   onQuotaAccess?(access: QuotaAccess): void;

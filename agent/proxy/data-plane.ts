@@ -4,8 +4,10 @@
 
 import { isVirtual } from "../base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "../base/net/net.ts";
+import { CallRecorder } from "../observe/calls/call-recorder.ts";
 import { PolicyLog } from "../observe/logs/policy-log.ts";
 import type { Counter } from "../observe/metrics/series.ts";
+import { violatesStrictMtls } from "../policy/authz/authorize.ts";
 import type { Cluster } from "../policy/clusters.ts";
 import { isViaGateway } from "../policy/networks.ts";
 import type { ResolvedHost } from "../policy/resolved-hosts.ts";
@@ -26,7 +28,6 @@ import {
   destinationOf,
   type Inbound,
   inboundFor,
-  violatesStrictMtls,
 } from "./context/arrival.ts";
 import { clusterView, originalView, undeclaredPortView } from "./context/cluster-view.ts";
 import { ContainerCallers } from "./context/container-callers.ts";
@@ -73,6 +74,7 @@ export class DataPlane implements ProxyContext {
   readonly containers: ContainerCallers;
   readonly localCallers = new LocalCallers();
   readonly policyLog: PolicyLog;
+  readonly calls: CallRecorder;
   view: MeshView | undefined;
   /**
    * Handles connections to ports that this agent serves as a gateway. Undefined: the agent runs no
@@ -95,6 +97,7 @@ export class DataPlane implements ProxyContext {
     this.headView = this.context.headView;
     this.containers = new ContainerCallers(deps.wheel);
     this.policyLog = new PolicyLog(deps);
+    this.calls = new CallRecorder(deps.clock);
     this.#filterChains = new FilterChains(this, filters);
     this.directConnections = deps.metrics.counter("ironmesh_listener_direct_connections_total");
   }
@@ -144,6 +147,11 @@ export class DataPlane implements ProxyContext {
     this.apps.refresh((_, current) =>
       ports.get(current.name) === current.settings ? current : undefined,
     );
+    this.reauthorize();
+  }
+
+  /** Checks all open connections against the snapshot, which also keeps them in the call record. */
+  reauthorize(): void {
     for (const connection of this.context.open.all()) connection.onSnapshotChanged();
   }
 

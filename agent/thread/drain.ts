@@ -72,6 +72,7 @@ export class Drain {
     if (loop.lingeringStreams > 0 || !mover.isDrained || !streams.pollDrained()) return;
     if (meshTls.handshakes > 0 && !streams.hasWaited) return;
     this.#state = "drained";
+    send({ type: "calls", record: plane.calls.read(), isLast: true });
     send({ type: "drained", resources: threadResources() });
   }
 

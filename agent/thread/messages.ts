@@ -38,6 +38,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
   const { config, loop, plane, meshTls, streams, tunnels, sets, datagrams, names, calls } = deps;
   const { metrics, telemetry, logs, decisions, connectCheck, heartbeatSender } = deps;
   const { handover, rebalancer, drain, send, bug } = deps;
+  const readCalls = callReader(deps);
   return (message) => {
     switch (message.type) {
       case "keys": {
@@ -162,6 +163,9 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
         send({ type: "decision", requestId, found: decisions.find(id) });
         return;
       }
+      case "calls":
+        send({ type: "calls", record: readCalls(), isLast: false });
+        return;
       case "fault":
         if (config.allowsTestFaults) injectFault(loop, message.fault);
         return;
@@ -170,6 +174,22 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       default:
         rebalancer.handle(message);
     }
+  };
+}
+
+/** Bounds the scans of all open connections that operators' dry runs can cause. */
+const OPEN_SCAN_INTERVAL_MS = 60_000;
+
+/** An open connection counts as seen now, however long ago it began. */
+function callReader({ loop, plane, datagrams }: MessageDeps) {
+  let scannedMs = loop.nowMs();
+  return () => {
+    if (loop.nowMs() - scannedMs >= OPEN_SCAN_INTERVAL_MS) {
+      scannedMs = loop.nowMs();
+      plane.reauthorize();
+      datagrams.reauthorize();
+    }
+    return plane.calls.read();
   };
 }
 

@@ -53,6 +53,7 @@ import {
   type TokensResponse,
   type ValidateResponse,
 } from "../../agent/api/operator/operator-api.ts";
+import type { PolicySuggestion } from "../../agent/api/operator/policy-suggestion.ts";
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
 import type { QuotasQuery, QuotasResponse } from "../../agent/api/operator/quotas.ts";
 import {
@@ -367,6 +368,13 @@ export class ServerClient {
 
   quotas({ limit = "", consumer = "" }: QuotasQuery): Promise<QuotasResponse> {
     return this.#call("GET", `/v1/quotas?${new URLSearchParams({ limit, consumer })}`);
+  }
+
+  suggestPolicies(namespace = "", workload = ""): Promise<PolicySuggestion> {
+    return this.#call(
+      "GET",
+      `/v1/policy/suggestion?${new URLSearchParams({ namespace, workload })}`,
+    );
   }
 
   steerRollout(namespace: string, name: string, request: RolloutRequest): Promise<RolloutStatus> {

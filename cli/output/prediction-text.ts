@@ -6,12 +6,16 @@ import { unreachable } from "../../agent/base/assert.ts";
 /** Returns one line for each effect and gap. Empty if no call was recorded and nothing is missing. */
 export function predictionLines(prediction: Prediction | undefined): string[] {
   if (prediction === undefined) return [];
-  const { effects, omitted, replayed, gaps } = prediction;
+  const { effects, omitted, replayed, gaps, overMs = 0 } = prediction;
   const isUnchanged = effects.length === 0 && replayed > 0;
   return [
     ...effects.map(effectLine),
     ...(omitted > 0 ? [`and ${omitted} smaller effects`] : []),
-    ...(isUnchanged ? [`no recorded call changes its access or route (${replayed} replayed)`] : []),
+    ...(isUnchanged
+      ? [
+          `no recorded call changes its access or route (${replayed} distinct, from the last ${period(overMs)})`,
+        ]
+      : []),
     ...gaps.map((gap) => `not replayed: ${gap}`),
   ];
 }
@@ -53,9 +57,12 @@ const rounded = (value: number): number =>
   value >= 10 ? Math.round(value) : Number(value.toPrecision(2));
 const percent = (share: number): string => `${rounded(100 * share)} %`;
 
-function rateText({ perSecond, count, idleMs }: PredictedEffect): string {
-  if (perSecond >= 1) return `${rounded(perSecond)} a second`;
-  const minutes = Math.ceil(Math.max(idleMs, 1) / 60_000);
-  const age = minutes < 120 ? `${minutes} min` : `${Math.ceil(minutes / 60)} h`;
-  return `${Math.ceil(count)} in all, the last within ${age}`;
+const rateText = ({ perSecond, count, idleMs }: PredictedEffect): string =>
+  perSecond >= 1 && count >= 10
+    ? `${rounded(perSecond)} a second`
+    : `${Math.ceil(count)} in all, the last within ${period(idleMs)}`;
+
+export function period(ms: number): string {
+  const minutes = Math.max(1, Math.ceil(ms / 60_000));
+  return minutes < 120 ? `${minutes} min` : `${Math.ceil(minutes / 60)} h`;
 }

@@ -5,7 +5,7 @@ import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { MeshSettings } from "../../agent/api/session/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
-import { type CompileInput, compile } from "../../agent/policy/compile/compile.ts";
+import { type Compiled, type CompileInput, compile } from "../../agent/policy/compile/compile.ts";
 import {
   PortAllocator,
   SLOTS_PER_BLOCK,
@@ -110,9 +110,9 @@ export function dryCompileHost(
   name: string,
   part?: Pick<CompileInput, "resources" | "services">,
   work?: WorkMeter,
-): { readonly problems: readonly Problem[]; readonly slotCount: number } {
+): Compiled & { readonly slotCount: number } {
   const slots = new SlotAllocator(0, SLOTS_MAX).draft();
-  const { problems } = compile(
+  const compiled = compile(
     {
       epoch: state.epoch,
       version: state.version,
@@ -126,7 +126,7 @@ export function dryCompileHost(
     },
     work,
   );
-  return { problems, slotCount: slots.allocated.size * SLOTS_PER_BLOCK };
+  return { ...compiled, slotCount: slots.allocated.size * SLOTS_PER_BLOCK };
 }
 
 export const problemKey = ({ document, path, reason }: Problem): string =>

@@ -4,6 +4,8 @@
 
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { AppliedResource, ApplyResponse } from "../../agent/api/operator/operator-api.ts";
+import type { Prediction } from "../../agent/api/operator/prediction.ts";
+import type { Role } from "../../agent/api/operator/roles.ts";
 import { canonicalJson, readRollout, refOf, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { UNITS_MAX } from "../../agent/api/session/deltas.ts";
@@ -51,7 +53,9 @@ import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts
 import { HostReports } from "./host-reports.ts";
 import { lint } from "./lint.ts";
 import { type DeletionRequest, planDeletions } from "./review/deletions.ts";
+import { withNameAdvice } from "./review/name-advice.ts";
 import { type ReviewRequest, reviewChange } from "./review/review.ts";
+import { unknownAccounts } from "./review/unknown-accounts.ts";
 import { revokeLeftHost, withRevocations } from "./revocation-changes.ts";
 import {
   NOT_UNDOABLE,
@@ -99,6 +103,8 @@ export interface ApplyRequest extends DeletionRequest {
   /** See ApplyResponse.planId. */
   readonly planId?: string | undefined;
   readonly isByWriter?: boolean;
+  /** The roles of the operator for whom a dry run predicts its effect. Absent: it predicts nothing. */
+  readonly predictsFor?: readonly Role[];
   /** Only then does the server fetch modules and start plug-ins. */
   readonly isByAdmin?: boolean;
   /** Absent: the request may cause any amount of work. */
@@ -116,6 +122,8 @@ export interface ApplyRequest extends DeletionRequest {
 }
 
 type Author = Pick<ApplyRequest, "user" | "isDryRun" | "isByWriter">;
+
+type Versions = { readonly before: Candidate; readonly after: Candidate };
 
 interface Change extends Partial<DiscoveredChange>, RevocationChange {
   readonly put: readonly ResourceDocument[];
@@ -137,6 +145,10 @@ export interface MeshDeps extends PluginDeps {
   readonly timers?: Timers;
   /** Absent: changes cannot be undone. */
   readonly cipher?: Sealing;
+  /** Absent: dry runs predict nothing. */
+  predict?(
+    change: Versions & Pick<ApplyRequest, "workLimit"> & { roles: readonly Role[] },
+  ): Promise<Prediction>;
   /** See RevocationContext. */
   readonly returnGraceMs?: number;
   readonly log: Log;
@@ -185,6 +197,22 @@ export class Mesh {
 
   /** Applies all documents or none. A dry run does everything except the commit. */
   async apply(request: ApplyRequest): Promise<Result<ApplyResponse, Refusal>> {
+    const { isDryRun, predictsFor: roles, workLimit } = request;
+    let versions: Versions | undefined;
+    // The first plan is the change itself. A second one checks the undo of a pending step.
+    const applied = await this.#apply(request, (planned) => {
+      versions ??= planned;
+    });
+    if (!applied.ok || !isDryRun || roles === undefined || versions === undefined) return applied;
+    // Runs outside the queue of changes, because it waits for agents.
+    const prediction = await this.#deps.predict?.({ ...versions, roles, workLimit });
+    return ok({ ...applied.value, prediction });
+  }
+
+  async #apply(
+    request: ApplyRequest,
+    onPlanned: (versions: Versions) => void,
+  ): Promise<Result<ApplyResponse, Refusal>> {
     const checked = await checkDocuments(request.documents, request.workLimit);
     const { problems } = checked;
     const written = request.ignoresProviderHeaders
@@ -239,6 +267,7 @@ export class Mesh {
           change,
           results,
           titles,
+          onPlanned,
           problems: all,
           review: { ...request, edits },
           isByWriter: request.isByWriter === true,
@@ -522,7 +551,7 @@ export class Mesh {
   /** Builds and validates the candidate for a change, or returns the reason to reject it. */
   async #plan(
     state: MeshState,
-    { change, titles, problems, isByWriter = false, workLimit }: Computed,
+    { change, titles, onPlanned, problems, isByWriter = false, workLimit }: Computed,
   ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
     const isEmpty = change.actions.length === 0;
     const current = this.#candidates.ofStored(state);
@@ -530,6 +559,7 @@ export class Mesh {
     const made = isEmpty ? current : this.#candidates.make(stored);
     if (!made.ok) return err({ code: "invalid_resource", problems: made.error });
     const { value: candidate } = made;
+    if (!isEmpty && current.ok) onPlanned?.({ before: current.value, after: candidate });
     const verdict = isEmpty
       ? { problems: [], adopt() {} }
       : await this.#dryCompiler.validate({
@@ -540,7 +570,10 @@ export class Mesh {
           isByWriter,
           workLimit,
         });
-    const broken = [...selectionProblems(stored, titles, change.put), ...verdict.problems];
+    const broken = [
+      ...selectionProblems(stored, titles, change.put),
+      ...withNameAdvice(verdict.problems, change.put, candidate),
+    ];
     const { unitCount } = candidate.publication;
     if (unitCount > UNITS_MAX && !isEmpty) {
       const reason = `the mesh would have more than ${UNITS_MAX} resources, services and endpoint lists`;
@@ -549,8 +582,18 @@ export class Mesh {
     if (broken.some(({ severity }) => severity === "error")) {
       return err({ code: "invalid_resource", problems: [...problems, ...broken] });
     }
-    const warnings = [...problems, ...lint(titles, candidate), ...broken];
+    const warnings = [
+      ...problems,
+      ...lint(titles, candidate),
+      ...unknownAccounts(change.put, candidate),
+      ...broken,
+    ];
     return ok({ candidate, warnings, adopt: verdict.adopt });
+  }
+
+  /** The configuration of the stored state. An error names the conflicting resources. */
+  async current(): Promise<Result<Candidate, readonly Problem[]>> {
+    return this.#candidates.ofStored(await this.#deps.store.state());
   }
 
   /** Warnings that explain why selected tasks have no identity. */
@@ -581,6 +624,7 @@ export class Mesh {
 interface Computed {
   /** Present for an operator's change of resources. */
   readonly review?: ReviewRequest | undefined;
+  readonly onPlanned?: (versions: Versions) => void;
   readonly change: Change;
   readonly results: readonly AppliedResource[];
   /** The resources for which the client wants warnings. */

@@ -24,6 +24,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/servers": "read",
   "GET /v1/members": "read",
   "GET /v1/graph": "read",
+  "GET /v1/policy/suggestion": "read",
   "GET /v1/quotas": "read",
   "GET /v1/rollouts": "read",
   "GET /v1/grants": "read",

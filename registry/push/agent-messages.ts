@@ -59,6 +59,11 @@ const message = z.discriminatedUnion("type", [
   decisionReply,
   upgradeReply,
   tapReply,
+  z.strictObject({
+    type: z.literal("calls"),
+    requestId: z.int().nonnegative(),
+    result: z.unknown().optional(),
+  }),
   z.strictObject({ type: z.literal("nack"), ...position, reasons: z.array(z.string()) }),
 ]);
 

@@ -30,6 +30,7 @@ import {
 import type { Tap, TapResult } from "../../agent/api/session/taps.ts";
 import type { TrustUpdate } from "../../agent/api/session/trust.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../agent/api/session/upgrades.ts";
+import { CALLS_FEATURE } from "../../agent/api/telemetry/recorded-calls.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -190,6 +191,8 @@ export class AgentSession {
   readonly #decisions: PendingRequests<DecisionResponse>;
   /** Created at the first query. */
   #reports: PendingRequests<HostReport> | undefined;
+  /** Undefined: the agent has no call record. */
+  #calls: PendingRequests<unknown> | undefined;
   #isCatchingUp = false;
   readonly #throttle = new PushThrottle();
   #isThrottled = false;
@@ -248,6 +251,7 @@ export class AgentSession {
     else if (message.value.type === "report") this.#reports?.onReply(message.value);
     else if (message.value.type === "upgrade") this.#upgrades.onReply(message.value);
     else if (message.value.type === "tap") this.#taps.onReply(message.value);
+    else if (message.value.type === "calls") this.#calls?.onReply(message.value);
     else if (message.value.type === "storage") this.#onStorage();
     else if (message.value.type === "revocations") this.#onRevocations(message.value);
     else this.#onAckOrNack(message.value);
@@ -387,6 +391,7 @@ export class AgentSession {
     this.#reports?.end();
     this.#upgrades.end();
     this.#taps.end();
+    this.#calls?.end();
     this.#deps.log.debug("agent session ended", { host: this.host });
     this.#deps.changed(this);
   }
@@ -410,8 +415,17 @@ export class AgentSession {
     return this.#taps.request((requestId) => this.#post({ type: "tap", requestId, tap }));
   }
 
+  /** Resolves with the agent's unvalidated CallRecord, or with undefined. */
+  async callRecord(): Promise<unknown> {
+    const reply = await this.#calls?.request((requestId) =>
+      this.#post({ type: "calls", requestId }),
+    );
+    return reply?.ok ? reply.value : undefined;
+  }
+
+  /** Includes call records, which an operator's requests cause too. */
   get tapReplyCount(): number {
-    return this.#taps.replyCount;
+    return this.#taps.replyCount + (this.#calls?.replyCount ?? 0);
   }
 
   #greet(hello: Extract<AgentMessage, { type: "hello" }>): void {
@@ -428,6 +442,8 @@ export class AgentSession {
       return;
     }
     this.#capabilities = hello.capabilities;
+    if (hello.features.includes(CALLS_FEATURE))
+      this.#calls = new PendingRequests(this.#deps.timers);
     this.#agentVersion = hello.agentVersion;
     this.#members = this.#deps.gossip.feedFor(this.host, this.#localAddress, hello.members);
     this.revocations =

@@ -1,9 +1,10 @@
 // Runs every row of the authorization decision tables in this folder through an agent's data path.
-// README.md describes their format.
+// README.md describes their format. The replay of each recorded call must agree, or be unknown.
 import { describe, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { DecisionHost, resourcesOf } from "../support/policy/decision-host.ts";
 import { DecisionTables } from "../support/policy/decision-table.ts";
+import { passesInReplay } from "../support/replay/last-call.ts";
 
 const HERE = import.meta.dirname;
 
@@ -18,6 +19,8 @@ describe.each(readdirSync(HERE).filter((name) => name.endsWith(".md") && name !=
         const outcome = await host.outcomeOf(one, tables);
         if (outcome !== one.expected)
           wrong.push(`${file}:${one.line} ${one.name}: ${outcome} instead of ${one.expected}`);
+        if (passesInReplay(host.lastCall.take()) === !["200", "passed"].includes(outcome))
+          wrong.push(`${file}:${one.line} ${one.name}: replay contradicts ${outcome}`);
       }
       expect(wrong).toEqual([]);
     });

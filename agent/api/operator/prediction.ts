@@ -8,6 +8,8 @@ export interface Prediction {
   readonly omitted: number;
   /** Distinct calls that were replayed. */
   readonly replayed: number;
+  /** The shortest period that a host's record covers. Absent: no record was read. */
+  readonly overMs?: number | undefined;
   /** One sentence for each gap, such as a host that did not respond, or a full record. */
   readonly gaps: readonly string[];
 }

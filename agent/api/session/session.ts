@@ -4,6 +4,7 @@
 
 import type { RolloutReport } from "../ironmesh/rollout-status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
+import type { CallsReply } from "../telemetry/recorded-calls.ts";
 import type { PendingStep } from "./adoption.ts";
 import type { AcmeChallenge, HostCredential } from "./credentials.ts";
 import type { DecisionResponse } from "./decisions.ts";
@@ -276,6 +277,7 @@ export type AgentMessage =
   | UpgradeReply
   | RevocationsReply
   | TapReply
+  | CallsReply
   | DecisionReply;
 
 /**
@@ -318,6 +320,8 @@ export type ServerMessage =
    * (recordings.ts), which the agent validates when it replies.
    */
   | { readonly type: "tap"; readonly requestId: number; readonly tap: unknown }
+  /** See agent/api/telemetry/recorded-calls.ts. */
+  | { readonly type: "calls"; readonly requestId: number }
   /** Queries why a call was denied. */
   | { readonly type: "decision"; readonly requestId: number; readonly id: string };
 

@@ -38,7 +38,8 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
     case "decision":
       return parseDecisionRequest(message);
     case "report":
-      return parseReport(message["requestId"]);
+    case "calls":
+      return parseQuery(message["type"], message["requestId"]);
     case "upgrade": {
       const { requestId } = message;
       const order = parseOrder(message["order"]);
@@ -65,10 +66,8 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
 const isRequestId = (requestId: unknown): requestId is number =>
   typeof requestId === "number" && Number.isSafeInteger(requestId) && requestId >= 0;
 
-const parseReport = (requestId: unknown): Result<ServerMessage, string> =>
-  isRequestId(requestId)
-    ? ok({ type: "report", requestId })
-    : err("a report request without a request id");
+const parseQuery = (type: "report" | "calls", requestId: unknown): Result<ServerMessage, string> =>
+  isRequestId(requestId) ? ok({ type, requestId }) : err(`a ${type} request without a request id`);
 
 function parseOrder(value: unknown): UpgradeOrder | undefined {
   const { action, build, canarySeconds } = (value ?? {}) as { readonly [name: string]: unknown };

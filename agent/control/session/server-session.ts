@@ -28,6 +28,7 @@ import {
 import type { TapResult } from "../../api/session/taps.ts";
 import type { TrustUpdate } from "../../api/session/trust.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
+import { CALLS_FEATURE, type CallRecord } from "../../api/telemetry/recorded-calls.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
@@ -84,6 +85,8 @@ export interface SessionDeps {
   readonly revocations?: HostRevocations | undefined;
   /** Explains one of this host's denials. */
   explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
+  /** Never rejects. Resolves with undefined if the record cannot be read. */
+  callRecord?: (() => Promise<CallRecord | undefined>) | undefined;
   /** Serves `meshctl tap` and `meshctl logs`. If undefined, they are unsupported. */
   tap?: ((tap: unknown) => Promise<Result<TapResult, string>>) | undefined;
   /** Builds the host report for the dashboard. If undefined, reports are unsupported. */
@@ -282,7 +285,7 @@ export class ServerSession {
       agentVersion,
       host,
       capabilities: capabilities(),
-      features: [SESSION_PROTOCOL],
+      features: [SESSION_PROTOCOL, ...(this.#deps.callRecord ? [CALLS_FEATURE] : [])],
       ...applier.position,
       receipt: applier.receipt,
       chunks: this.#deltas.startSession(applier.unitHashes),
@@ -340,6 +343,11 @@ export class ServerSession {
     }
     if (message.value.type === "revocations") {
       this.#deps.revocations?.receive(message.value, (reply) => this.#send(attempt, reply));
+      return;
+    }
+    if (message.value.type === "calls") {
+      const query = message.value;
+      void this.#deps.callRecord?.().then((result) => this.#send(attempt, { ...query, result }));
       return;
     }
     if (message.value.type === "tap") {

@@ -2,6 +2,7 @@
 // collects their series and log lines, and replaces dead ones. The other side is
 // agent/thread/worker.ts.
 
+import type { CallRecord } from "../../api/telemetry/recorded-calls.ts";
 import { SLACK_MS, type Timer } from "../../base/clock.ts";
 import { releaseThreadSlots } from "../../base/slots.ts";
 import type { FileContent } from "../../io/state-files.ts";
@@ -37,6 +38,7 @@ import type {
   ThreadNamesConfig,
   ToThread,
 } from "./thread-messages.ts";
+import { ThreadRecords } from "./thread-records.ts";
 
 /** Index of the thread that resolves host names and sends heartbeats. */
 const FIRST = 0;
@@ -67,6 +69,7 @@ export class DataThreads {
   readonly #retired = new RetiredTables();
   readonly #deaths = new CrashLoopDetector();
   readonly #decisions: DecisionSearch;
+  readonly #records: ThreadRecords;
   #whenDrained: (() => void) | undefined;
   #pollTimer: Timer | undefined;
   #autoscaler: ThreadAutoscaler | undefined;
@@ -79,6 +82,7 @@ export class DataThreads {
   constructor(deps: DataThreadsDeps) {
     this.#deps = deps;
     this.#decisions = new DecisionSearch(deps.timers);
+    this.#records = new ThreadRecords(deps);
   }
 
   /** Without `autoscaling`, the number of threads is fixed. */
@@ -346,6 +350,9 @@ export class DataThreads {
       case "decision":
         this.#decisions.onReply(message.requestId, message.found);
         return;
+      case "calls":
+        this.#records.onRecord(thread.handle, message.record, message.isLast);
+        return;
       case "bug":
         this.bugs++;
         this.#deps.log.error("internal error closed a connection", { bug: message.message });
@@ -508,6 +515,10 @@ export class DataThreads {
       calls: replies.flatMap((calls) => calls ?? []),
       isWhole: !replies.includes(undefined),
     };
+  }
+  /** See ThreadRecords.read(). */
+  callRecord(): Promise<CallRecord | undefined> {
+    return this.#records.read(this.#accepting.flatMap((one) => (one.isDrained ? [] : one.handle)));
   }
   /** Looks up a denial in all threads. Resolves to undefined if none has it. */
   decision(id: string): Promise<Decision | undefined> {

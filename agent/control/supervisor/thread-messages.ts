@@ -3,6 +3,7 @@
 
 import type { RecordingQuery } from "../../api/session/recordings.ts";
 import type { Tap } from "../../api/session/taps.ts";
+import type { CallRecord } from "../../api/telemetry/recorded-calls.ts";
 import type { LogFields } from "../../base/log.ts";
 import type { SessionRekey } from "../../base/net/datagrams.ts";
 import type { DemoHostConfig } from "../../base/net/demo-address.ts";
@@ -243,6 +244,8 @@ export type ToThread =
   | { readonly type: "cut" }
   /** The process is about to exit: leave new requests for the next one. The reply is `ended`. */
   | { readonly type: "end" }
+  /** The reply is `calls`. */
+  | { readonly type: "calls" }
   /** The reply is `decision`. */
   | { readonly type: "decision"; readonly requestId: number; readonly id: string }
   /** The reply is `redirected_calls`. */
@@ -316,6 +319,8 @@ export type FromThread =
     }
   /** `found` is undefined if this thread has no such decision. */
   | { readonly type: "decision"; readonly requestId: number; readonly found: Decision | undefined }
+  /** `isLast`: sent without a request, before `drained`. */
+  | { readonly type: "calls"; readonly record: CallRecord; readonly isLast: boolean }
   | { readonly type: "bug"; readonly message: string };
 
 /** The part of a Worker that is used here. */

@@ -9,6 +9,7 @@ import type {
   ExtAuthzRules,
   OperationMatch,
 } from "../authorization-rules.ts";
+import type { InboundPort } from "../local-workload.ts";
 import { isInScope } from "../policy-scope.ts";
 import type { Caller, RequestView } from "../request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
@@ -24,6 +25,10 @@ export type Verdict =
   | { readonly allowed: false; readonly policy: string; readonly reason: string };
 
 const OPEN: Verdict = { allowed: true };
+
+/** True for plaintext to a port that requires mTLS. */
+export const violatesStrictMtls = (caller: Caller, port: InboundPort): boolean =>
+  caller.identity === undefined && port.mtls === "strict";
 
 /** True if no policy applies, so everything is allowed without evaluation. */
 export const isOpen = ({ deny, allow, extAuthz }: Authorization): boolean =>
@@ -96,7 +101,7 @@ export const needsServerName = ({ deny, allow }: Authorization): boolean =>
     rules.some(({ when }) => when.some(({ key }) => key.is === "connection.sni")),
   );
 
-function decide(authorization: Authorization, input: AuthzInput): Verdict {
+export function decide(authorization: Authorization, input: AuthzInput): Verdict {
   const { deny, allow, extAuthz } = authorization;
   if (extAuthz !== undefined && input.request === undefined) {
     const unchecked = extAuthz.find((rules) => needsExtAuthz(rules, input));

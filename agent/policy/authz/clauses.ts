@@ -65,7 +65,7 @@ export function ruleMiss(
 }
 
 /** Istio drops a whole ALLOW rule for TCP if any part of it needs HTTP. */
-const needsHttp = (rule: AuthorizationRule): boolean =>
+export const needsHttp = (rule: AuthorizationRule): boolean =>
   needsUser(rule) ||
   rule.to.some(
     (o) => o.hosts ?? o.notHosts ?? o.methods ?? o.notMethods ?? o.paths ?? o.notPaths,

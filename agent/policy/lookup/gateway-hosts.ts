@@ -6,6 +6,7 @@ import { RouteIndex } from "./route-index.ts";
 
 /** A virtual host with its routes in order. */
 export interface HostRoutes {
+  readonly source: VirtualHost;
   readonly wantsHttps: boolean;
   readonly routes: RouteIndex;
 }
@@ -18,8 +19,9 @@ class VirtualHosts {
   #found: HostRoutes | undefined;
 
   constructor(hosts: readonly VirtualHost[]) {
-    for (const { names, routes, wantsHttps = false } of hosts) {
-      const host = { wantsHttps, routes: new RouteIndex(routes) };
+    for (const source of hosts) {
+      const { names, routes, wantsHttps = false } = source;
+      const host = { source, wantsHttps, routes: new RouteIndex(routes) };
       for (const name of names) this.#byName.set(name, host);
     }
   }

@@ -68,6 +68,8 @@ export interface Inbound {
    */
   readonly isSanitizedByPeer?: boolean;
   readonly isGatewayPort?: true;
+  /** True if the client itself uses TLS, which the agent terminates or routes. */
+  readonly isTls?: boolean;
   /** The certificate of a gateway's client, as an element of x-forwarded-client-cert. */
   readonly certificate?: string | undefined;
   /** The SNI of a gateway's client, if the agent terminated its TLS. */
@@ -91,8 +93,10 @@ export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefine
   const reached = reachedPort(at.port, dialledAddress(arrival), at.namedService);
   const isSanitizedByPeer =
     arrival.is === "mesh" && (arrival.alpn === ALPN_HTTP || arrival.alpn === ALPN_HTTP2_APP);
-  const { certificate, serverName } = (arrival.is === "plain" ? arrival.tls : undefined) ?? {};
-  return { view, at, workload, reached, isSanitizedByPeer, certificate, serverName };
+  const tls = arrival.is === "plain" ? arrival.tls : undefined;
+  const { certificate, serverName } = tls ?? {};
+  const isTls = tls !== undefined;
+  return { view, at, workload, reached, isSanitizedByPeer, isTls, certificate, serverName };
 }
 
 /**
@@ -257,10 +261,6 @@ export const callerOf = (arrival: Arrival, { mesh, peerAddress }: Stream): Calle
   address: peerAddress,
   tls: mesh?.tls,
 });
-
-/** True for plaintext to a port that requires mTLS. */
-export const violatesStrictMtls = (caller: Caller, port: InboundPort): boolean =>
-  caller.identity === undefined && port.mtls === "strict";
 
 /** A cache key for the result of inboundTraffic(). */
 export const trafficKey = ({ at }: Inbound, caller: Caller): string =>

@@ -118,5 +118,8 @@ export function inboundOf({
   const at = { workload: gateway.workload, port: gateway.at, service: undefined };
   const reached = reachedPort(gateway.at);
   const { certificate, serverName } = clientInfo?.tls ?? {};
-  return workload && { view, at, workload, reached, isGatewayPort: true, certificate, serverName };
+  const isTls = clientInfo?.tls !== undefined;
+  return (
+    workload && { view, at, workload, reached, isGatewayPort: true, isTls, certificate, serverName }
+  );
 }

@@ -1,6 +1,7 @@
 // The interface of a thread's data plane (agent/proxy/data-plane.ts) that connections use.
 import type { MeshRefusal, OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { TlsSettings } from "../../base/net/tls-settings.ts";
+import type { CallRecorder } from "../../observe/calls/call-recorder.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
 import type { PolicyLog } from "../../observe/logs/policy-log.ts";
 import type { Counter } from "../../observe/metrics/series.ts";
@@ -87,6 +88,7 @@ export interface ProxyContext {
   readonly containers: ContainerCallers;
   readonly localCallers: LocalCallers;
   readonly policyLog: PolicyLog;
+  readonly calls: CallRecorder;
   readonly directConnections: Counter;
   /** The current view. Undefined until the first snapshot. */
   readonly view: MeshView | undefined;

@@ -1,11 +1,13 @@
 // The filter manager of one caller at an inbound or gateway port.
 import { networkOf } from "../../base/net/ip-text.ts";
+import type { GroupCounters } from "../../observe/calls/call-recorder.ts";
 import { clientAddress } from "../../policy/authz/client-address.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import { deniedAt, type Inbound } from "../context/arrival.ts";
 import type { DenialReason, FilterRequest } from "../context/http-filter.ts";
 import { isGateway } from "../context/identity-headers.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
+import { inboundConnection } from "../context/recorded-connection.ts";
 import type { Pause } from "../http/paused-request.ts";
 import { FilterManager } from "./filter-manager.ts";
 
@@ -14,6 +16,7 @@ export class InboundFilters extends FilterManager<FilterRequest> implements Filt
   /** Mesh members other than gateways are never trusted, because they could write any address. */
   readonly isProxied: boolean;
   protected readonly request: FilterRequest = this;
+  #recorded: GroupCounters | undefined;
 
   constructor(proxy: ProxyContext, inbound: Inbound, caller: Caller) {
     super(proxy, proxy.filterChain(inbound), caller);
@@ -26,6 +29,14 @@ export class InboundFilters extends FilterManager<FilterRequest> implements Filt
   /** The network of the client that trusted proxies name for the current request. */
   get client(): string | undefined {
     return this.isProxied ? this.clientKey : undefined;
+  }
+
+  /** Adds the current request to the call record. Call it before a filter can change the request. */
+  record(): void {
+    const { calls } = this.proxy;
+    if (this.#recorded?.isExpired !== false)
+      this.#recorded = calls.group(inboundConnection(this.inbound, this.caller, "http"));
+    calls.addRequest(this.#recorded, this.head);
   }
 
   protected override begin(view: RequestView, pause: Pause | undefined): void {

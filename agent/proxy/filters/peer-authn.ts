@@ -1,6 +1,8 @@
 // Peer authentication filter: denies plaintext requests on a STRICT port. The data plane rejects new
 // plaintext connections itself, so this filter only stops connections that predate the policy.
-import { byPeerAuthentication, violatesStrictMtls } from "../context/arrival.ts";
+
+import { violatesStrictMtls } from "../../policy/authz/authorize.ts";
+import { byPeerAuthentication } from "../context/arrival.ts";
 import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";

@@ -130,6 +130,7 @@ export class GatewayHandler implements RequestHandler {
     if (!this.#isBehindProxies) head.drop("x-forwarded-proto");
     head.forwardsScheme = true;
     if (this.#caller.identity === undefined) dropForged(head);
+    if (pause === undefined) filters.record();
     const stopped = filters.run(pause, from);
     this.client = filters.client;
     if (stopped !== undefined)

@@ -157,6 +157,7 @@ class InboundHandler implements RequestHandler {
       head.scheme = "https";
       head.drop("x-forwarded-proto"); // fieldsFor() sets it again
     }
+    if (pause === undefined) this.#filters.record();
     const stopped = this.#filters.run(pause, from);
     if (stopped !== undefined) return stopped;
     const { share } = this.#filters;

@@ -14,6 +14,7 @@ import {
   hasAuditOrDryRun,
   isOpen,
   needsServerName,
+  violatesStrictMtls,
 } from "../../policy/authz/authorize.ts";
 import type { Caller } from "../../policy/request-view.ts";
 import {
@@ -38,10 +39,10 @@ import {
   inboundTraffic,
   refreshInbound,
   trafficKey,
-  violatesStrictMtls,
 } from "../context/arrival.ts";
 import { connectionRecord, JUST_OPENED } from "../context/connection-record.ts";
 import type { ProxyContext, RefusalReason } from "../context/proxy-context.ts";
+import { inboundConnection } from "../context/recorded-connection.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 
 /**
@@ -92,6 +93,9 @@ export function refusalOf(
   sni: SniResult | undefined,
   isNew: boolean,
 ): Refusal | undefined {
+  const protocol = inbound.reached.isUdp ? "udp" : "tcp";
+  const hello = sni?.is === "hello" ? sni : undefined;
+  proxy.calls.addConnection(inboundConnection(inbound, caller, protocol, hello), isNew);
   const denied = deniedBy(proxy, inbound, caller, sni, isNew);
   if (denied === undefined) return undefined;
   const about = { ...deniedAt(inbound), caller, serverName: nameIn(sni), request: undefined };
@@ -196,7 +200,7 @@ class InboundTcp implements RelayHooks {
   readonly #family: ConnectionCounters;
   #startMs: number;
   #refusal: Refusal | undefined;
-  #audited = "";
+  #audited: string | undefined;
   /** The cluster whose limit counts this connection. Undefined if the app has no limits. */
   #claimed: UpstreamCluster | undefined;
 

@@ -44,6 +44,7 @@ import {
 import type { GatewayFacts } from "../context/gateway-listener.ts";
 import { type ClientView, clusterKeyOf } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
+import { outboundConnection } from "../context/recorded-connection.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
 
@@ -200,6 +201,8 @@ function planFor(
     return plan?.cluster && { cluster: plan.cluster, pinned: plan.pinned, route: plan.name };
   }
   if (destination.is === "listener") return undefined; // nothing identifies the service
+  const service = destination.is === "service" ? destination.service : undefined;
+  proxy.calls.addConnection(outboundConnection(client, service, original, "tcp"));
   if (destination.is === "unknown") {
     if (client.outboundPolicy === "registry_only") return undefined;
     return planToOriginal(proxy.passThrough(client, original, from), original, PASSTHROUGH);

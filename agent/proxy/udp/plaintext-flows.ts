@@ -1,8 +1,9 @@
 // Plaintext UDP flows to local workloads, from local containers and, if the PeerAuthentication
 // permits it, from clients without an agent. They are authorized like all other flows.
 import type { CapturedDatagram } from "../../base/net/datagrams.ts";
+import { violatesStrictMtls } from "../../policy/authz/authorize.ts";
 import { externalCaller } from "../connection/callers.ts";
-import { type Inbound, violatesStrictMtls } from "../context/arrival.ts";
+import type { Inbound } from "../context/arrival.ts";
 import type { MeshView } from "../context/mesh-view.ts";
 import { udpInboundFor } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";

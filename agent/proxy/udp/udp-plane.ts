@@ -11,9 +11,11 @@ import {
 } from "../../base/net/datagrams.ts";
 import { isVirtual } from "../../base/net/ip-text.ts";
 import type { Stream } from "../../base/net/net.ts";
+import { violatesStrictMtls } from "../../policy/authz/authorize.ts";
 import { callerOfProgram } from "../connection/callers.ts";
-import { byPeerAuthentication, deniedAt, violatesStrictMtls } from "../context/arrival.ts";
+import { byPeerAuthentication, deniedAt } from "../context/arrival.ts";
 import type { ProxyContext, Refused } from "../context/proxy-context.ts";
+import { outboundConnection } from "../context/recorded-connection.ts";
 import { arrivalOf, udpInboundFor, udpPlanFor } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { GatewayFlows } from "./gateway-flows.ts";
@@ -127,6 +129,10 @@ export class UdpPlane {
     const client = view.client(workload);
     const { identity } = client;
     const hostAddress = isContainer ? undefined : from.address;
+    const at = view.tables.udpServiceAt(original.address, original.port);
+    const service = at && view.snapshot.services[at.service];
+    if (service !== undefined)
+      this.#proxy.calls.addConnection(outboundConnection(client, service, original, "udp"));
     const plan = udpPlanFor(this.#proxy, client, original, hostAddress);
     const about = { destination: original, identity, address: from.address };
     if (plan === undefined) {

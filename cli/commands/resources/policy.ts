@@ -1,9 +1,10 @@
 // The `meshctl policy` commands, which work on authorization policies as a whole.
 import type { AddCommand } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
+import { addPolicySuggest } from "./policy-suggest.ts";
 import { addPolicyTest } from "./policy-test.ts";
 
-const SUBCOMMANDS: readonly AddCommand[] = [addPolicyTest];
+const SUBCOMMANDS: readonly AddCommand[] = [addPolicySuggest, addPolicyTest];
 
 export const addPolicy: AddCommand = (program, cli) => {
   const policy = program

@@ -32,6 +32,7 @@ import type { EditCheck } from "../../model/edits.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
 import type { HostStatusDeps } from "../../push/host-statuses.ts";
 import type { MeshSessions } from "../../push/mesh-sessions.ts";
+import { suggestPolicies } from "../../replay/suggest-policy.ts";
 import type { MeshState, StoreUnavailable } from "../../store/store.ts";
 import { bounded, refuse, tooSoon } from "../errors.ts";
 import { type QuotaRoutesDeps, quotaRoutes } from "../quota/routes.ts";
@@ -200,6 +201,7 @@ async function applyAs(
     planId: c.req.query("planId"),
     prunedNamespaces: isByWriter ? writableNamespaces(roles) : undefined,
     isByAdmin: isAdmin(roles),
+    predictsFor: roles,
     ignoresProviderHeaders: !isAdmin(roles),
   });
   if (!applied.ok) return refuseChange(c, applied.error);
@@ -228,6 +230,20 @@ async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<
   return withWorkLimit(c, deps, (workLimit) => applyAs(c, deps, { documents, undoes, workLimit }));
 }
 
+async function suggest(
+  c: Context<OperatorEnv>,
+  deps: OperatorRoutesDeps,
+  workLimit: WorkLimit | undefined,
+): Promise<Response> {
+  const { namespace = "", workload = "" } = c.req.query();
+  const current = await deps.mesh.current();
+  if (!current.ok) return refuseChange(c, { code: "invalid_resource", problems: current.error });
+  const query = { namespace, workload, workLimit, roles: c.get("roles") };
+  const suggestion = await suggestPolicies(current.value, query, deps);
+  if (suggestion !== undefined) return c.json(suggestion);
+  return refuse(c, 404, "not_found", "no Workload matches: see `meshctl get workloads`");
+}
+
 function resourceRoutes(deps: OperatorRoutesDeps) {
   const { store, mesh } = deps;
   return new Hono<OperatorEnv>()
@@ -238,6 +254,7 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
       }),
     )
     .post("/v1/changes/:id/undo", (c) => undo(c, deps))
+    .get("/v1/policy/suggestion", (c) => withWorkLimit(c, deps, (limit) => suggest(c, deps, limit)))
     .post("/v1/validate", bounded(OPERATOR_BODY_BYTES_MAX), (c) =>
       withWorkLimit(c, deps, async (workLimit) => {
         const body = await readOperatorsBody(c, validateBody);

@@ -14,6 +14,7 @@ import { TextEnd } from "../base/text-stream.ts";
 import { OK, respondEach } from "../http/one-hop.ts";
 import { MeshFixture } from "../mesh/mesh-fixture.ts";
 import { helloFor } from "../network/client-hello-bytes.ts";
+import { LastCall } from "../replay/last-call.ts";
 import { keySetOf, Signer } from "../security/tokens.ts";
 import type { DecisionCase, DecisionTables, TokenRow } from "./decision-table.ts";
 
@@ -70,6 +71,7 @@ function failIfAny(problems: readonly Problem[]): void {
 }
 
 export class DecisionHost {
+  readonly lastCall: LastCall;
   readonly #mesh: MeshFixture;
   readonly #workload: ResourceDocument;
   readonly #services: NonNullable<WorkloadSpec["services"]>;
@@ -81,6 +83,7 @@ export class DecisionHost {
     mesh = new MeshFixture({ network: { latencyMs: 0 } }),
   ) {
     this.#mesh = mesh;
+    this.lastCall = new LastCall(mesh.server.plane);
     const workload = resources.find(({ kind }) => kind === "Workload");
     if (workload === undefined) throw new Error("nobody is asked: there is no Workload");
     this.#workload = workload;

@@ -44,6 +44,8 @@ export class ReportingMesh {
   #nextUid = 20_000;
   /** Each host's reply to the server's request for a report. */
   readonly reports = new Map<string, HostReport>();
+  /** The same for its call record. The host's hello needs CALLS_FEATURE. */
+  readonly callRecords = new Map<string, unknown>();
   registry: Registry;
   readonly operatorToken: string;
 
@@ -229,6 +231,7 @@ export class ReportingMesh {
       const message = await agent.next();
       if (message?.type === "decision") this.#decisionWaiters.get(host)?.(message);
       if (message?.type === "report") agent.send({ ...message, result: this.reports.get(host) });
+      if (message?.type === "calls") agent.send({ ...message, result: this.callRecords.get(host) });
       if (message?.type !== "delta") continue;
       const { epoch, version } = message;
       agent.send({ type: "ack", epoch, version });

@@ -3,6 +3,7 @@
 
 import { isVirtual } from "../../../base/net/ip-text.ts";
 import type { OriginalDestination, Stream } from "../../../base/net/net.ts";
+import type { GroupCounters } from "../../../observe/calls/call-recorder.ts";
 import { defaultHttpRoute } from "../../../policy/default-route.ts";
 import type { EgressListener } from "../../../policy/local-workload.ts";
 import {
@@ -20,7 +21,7 @@ import type {
   MirrorPolicy,
   RolloutPart,
 } from "../../../policy/routing.ts";
-import type { ServicePort } from "../../../policy/snapshot.ts";
+import type { Service, ServicePort } from "../../../policy/snapshot.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
 import { goesToOriginal } from "../../context/cluster-view.ts";
 import {
@@ -30,6 +31,7 @@ import {
 } from "../../context/destination.ts";
 import type { ClientView } from "../../context/mesh-view.ts";
 import type { ProxyContext } from "../../context/proxy-context.ts";
+import { outboundConnection } from "../../context/recorded-connection.ts";
 import type { Pause } from "../../http/paused-request.ts";
 import type { Peers } from "../../http/request/access-record.ts";
 import { withDecision } from "../../http/request/denial.ts";
@@ -261,6 +263,9 @@ export class Routing extends RouteSteps {
   readonly #destination: ResolvedDestination;
   readonly #original: OriginalDestination;
   #endpointPlan: ForwardPlan | undefined;
+  /** The call record's group for the service of the last request. */
+  #recorded: GroupCounters | undefined;
+  #recordedService: Service | undefined;
   /** Undefined until it is first needed. */
   #isOwnPort: boolean | undefined;
   /** JWT rules for this workload's requests. Undefined if there are none. */
@@ -298,8 +303,8 @@ export class Routing extends RouteSteps {
     if (resolved.is === "service") {
       if (resolved.port.protocol === "tcp") return this.#byTcpRoute(resolved.port);
       const { mesh } = this.client;
-      const { port } = refineWildcard(mesh, resolved, "serviceByHost", head.authority);
-      return this.#routeOf(port, pause);
+      const { service, port } = refineWildcard(mesh, resolved, "serviceByHost", head.authority);
+      return this.#routeOf(service, port, pause);
     }
     if (resolved.is === "endpoint") return this.#toEndpoint(resolved.endpoint, head);
     return resolved.is === "listener"
@@ -329,16 +334,32 @@ export class Routing extends RouteSteps {
     const found = at && snapshot.services[at.service]?.ports[at.portIndex];
     const { within = at?.service ?? -1 } = snapshot.services[at?.service ?? -1] ?? {};
     if (found === undefined || !services.includes(within)) return localReply(FAILURES.no_route);
-    return this.#routeOf(found, pause);
+    return this.#routeOf(snapshot.services[at?.service ?? -1], found, pause);
   }
 
-  #routeOf(port: ServicePort, pause: Pause | undefined): HttpRoute | LocalReply | Pause {
+  #record(service: Service | undefined): void {
+    const { calls, headView } = this.proxy;
+    if (this.#recorded?.isExpired !== false || this.#recordedService !== service) {
+      this.#recorded = calls.group(
+        outboundConnection(this.client, service, this.#original, "http"),
+      );
+      this.#recordedService = service;
+    }
+    calls.addRequest(this.#recorded, headView.head);
+  }
+
+  #routeOf(
+    service: Service | undefined,
+    port: ServicePort,
+    pause: Pause | undefined,
+  ): HttpRoute | LocalReply | Pause {
     const { mesh, workload } = this.client;
     if (this.#users !== undefined && routesByClaims(port)) {
       const { headView, deps } = this.proxy;
       const wait = this.#users.recognize(headView, deps.clock.wallMs(), pause);
       if (wait !== undefined) return wait;
     }
+    this.#record(service);
     return (
       routeHttp(mesh.tables, workload, port, this.proxy.headView) ?? localReply(FAILURES.no_route)
     );
@@ -358,7 +379,7 @@ export class Routing extends RouteSteps {
     const at = mesh.tables.serviceByHost(head.authority, this.#original.port);
     const port = at && mesh.snapshot.services[at.service]?.ports[at.portIndex];
     if (at !== undefined && port !== undefined && !this.client.isHidden(at))
-      return this.#routeOf(port, pause);
+      return this.#routeOf(mesh.snapshot.services[at.service], port, pause);
     // The service was deleted while the connection was open. Its virtual IP is now unassigned, and
     // local to this host.
     if (isVirtual(this.#original.address)) return localReply(FAILURES.no_route);
@@ -366,6 +387,7 @@ export class Routing extends RouteSteps {
     // policies apply.
     this.#isOwnPort ??= mesh.ownPortAt(this.#original) !== undefined;
     if (this.#isOwnPort) return localReply(FAILURES.no_route);
+    this.#record(undefined);
     if (this.client.outboundPolicy === "registry_only") return this.#notMesh();
     const cluster = this.proxy.passThrough(this.client, this.#original);
     return plainPlan("passthrough", cluster);

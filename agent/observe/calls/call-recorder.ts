@@ -1,0 +1,201 @@
+// Counts the distinct calls of one data thread (ADR 129). Entries leave only by age, and each client
+// may use as many as are still free, so no client can evict another's. A repeated request allocates
+// nothing.
+import {
+  CALL_GROUPS_MAX,
+  CALL_RETENTION_MS,
+  type CallRecord,
+  type ConnectionAttributes,
+  RECORDED_IDENTITY,
+  RECORDED_NAME,
+  RECORDED_REQUESTS_MAX,
+  type RecordedCall,
+  type RequestAttributes,
+} from "../../api/telemetry/recorded-calls.ts";
+import type { Clock } from "../../base/clock.ts";
+import { DynamicQuota } from "../../base/dynamic-quota.ts";
+import { namespaceOf } from "../../policy/authz/identity-parts.ts";
+import { type RecordedHead, requestAttributes, requestHash } from "./request-attributes.ts";
+
+/** Pairs of addresses for one client and port. Further connections share a group without addresses. */
+const ADDRESSES_MAX = 4;
+/** The address is all that a policy knows about a plaintext client of a workload. */
+const PLAINTEXT_ADDRESSES_MAX = 32;
+const RATE_WINDOW_MS = 10_000;
+const EXPIRY_INTERVAL_MS = 60_000;
+
+/** The counters of one ConnectionAttributes. Only CallRecorder changes them. */
+export interface GroupCounters {
+  readonly connection: ConnectionAttributes;
+  /** By requestHash(). */
+  readonly requests: Map<number, CallCounter>;
+  /** See RecordedCall.request. */
+  rest: CallCounter | undefined;
+  /** The client and its namespace, for the quotas. */
+  readonly owner: string;
+  readonly tenant: string;
+  /** True: get a new one from group(). */
+  isExpired: boolean;
+}
+
+export class CallRecorder {
+  readonly #clock: Clock;
+  /** By client and port, then by addresses. */
+  readonly #groups = new Map<string, Map<string, GroupCounters>>();
+  readonly #groupQuota = new DynamicQuota(CALL_GROUPS_MAX);
+  readonly #requestQuota = new DynamicQuota(RECORDED_REQUESTS_MAX);
+  readonly #seed: number;
+  readonly #startMs: number;
+  #expiredMs: number;
+  #dropped: CallCounter | undefined;
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+    this.#seed = clock.wallMs() | 0;
+    this.#startMs = clock.nowMs();
+    this.#expiredMs = this.#startMs;
+  }
+
+  /** Finds or creates a group. Undefined: the client is at its limit. */
+  group(given: ConnectionAttributes): GroupCounters | undefined {
+    this.#expire();
+    const { side, protocol, workload, caller, port, service, isServiceNamed, isTls } = given;
+    const key = `${side} ${protocol} ${workload} ${caller} ${port} ${service} ${isServiceNamed} ${isTls} ${given.serverName}`;
+    const byAddresses = this.#groups.get(key) ?? new Map<string, GroupCounters>();
+    const addresses = `${given.source} ${given.destination}`;
+    const isPlaintext = caller === undefined && side === "inbound";
+    const isFull = byAddresses.size >= (isPlaintext ? PLAINTEXT_ADDRESSES_MAX : ADDRESSES_MAX);
+    const known = byAddresses.get(addresses) ?? (isFull ? byAddresses.get("") : undefined);
+    if (known !== undefined) return known;
+    const source = isFull ? undefined : recorded(given.source);
+    const destination = isFull ? undefined : recorded(given.destination);
+    const [owner, tenant] = [caller ?? source ?? workload, namespaceOf(caller) ?? ""];
+    if (caller !== undefined && !RECORDED_IDENTITY.test(caller)) return undefined;
+    if (!this.#groupQuota.hasCapacityFor(owner, tenant)) return undefined;
+    this.#groupQuota.take(owner, 1, tenant);
+    const connection = { ...given, source, destination, serverName: recorded(given.serverName) };
+    const group = {
+      connection,
+      requests: new Map(),
+      rest: undefined,
+      owner,
+      tenant,
+      isExpired: false,
+    };
+    this.#groups.set(key, byAddresses.set(isFull ? "" : addresses, group));
+    return group;
+  }
+
+  /** Records a connection or a UDP flow. Unless `isNew`, it only notes that one is still open. */
+  addConnection(connection: ConnectionAttributes, isNew = true): void {
+    const counter = this.#restOf(this.group(connection));
+    if (isNew || counter.count === 0) counter.add(this.#clock.nowMs());
+    else counter.lastMs = this.#clock.nowMs();
+  }
+
+  addRequest(group: GroupCounters | undefined, head: RecordedHead): void {
+    const hash = requestHash(this.#seed, head);
+    const known = group?.requests.get(hash);
+    (known ?? this.#newCounter(group, hash, head)).add(this.#clock.nowMs());
+    if (known === undefined) this.#expire();
+  }
+
+  read(): CallRecord {
+    this.#expire();
+    const nowMs = this.#clock.nowMs();
+    const groups = [...this.#groups.values()].flatMap((byAddresses) => [...byAddresses.values()]);
+    return {
+      groups: groups.map(({ connection, requests, rest }) => ({
+        connection,
+        calls: [...requests.values(), ...(rest ? [rest] : [])].map((one) => one.read(nowMs)),
+      })),
+      dropped: this.#dropped?.count ?? 0,
+      overMs: Math.min(nowMs - this.#startMs, CALL_RETENTION_MS),
+    };
+  }
+
+  #newCounter(group: GroupCounters | undefined, hash: number, head: RecordedHead): CallCounter {
+    // Replay assumes that a path which is not recorded begins with a slash.
+    if (group === undefined || !this.#requestQuota.hasCapacityFor(group.owner, group.tenant))
+      return this.#restOf(head.targetForm === "asterisk" ? undefined : group);
+    this.#requestQuota.take(group.owner, 1, group.tenant);
+    const counter = new CallCounter(requestAttributes(head));
+    group.requests.set(hash, counter);
+    return counter;
+  }
+
+  #restOf(group: GroupCounters | undefined): CallCounter {
+    if (group === undefined) {
+      this.#dropped ??= new CallCounter(undefined);
+      return this.#dropped;
+    }
+    group.rest ??= new CallCounter(undefined);
+    return group.rest;
+  }
+
+  #expire(): void {
+    const nowMs = this.#clock.nowMs();
+    if (nowMs - this.#expiredMs < EXPIRY_INTERVAL_MS) return;
+    this.#expiredMs = nowMs;
+    const oldestMs = nowMs - CALL_RETENTION_MS;
+    if (this.#dropped !== undefined && this.#dropped.lastMs < oldestMs) this.#dropped = undefined;
+    for (const [key, byAddresses] of this.#groups) {
+      for (const [addresses, group] of byAddresses) {
+        this.#expireGroup(group, oldestMs);
+        if (group.isExpired) byAddresses.delete(addresses);
+      }
+      if (byAddresses.size === 0) this.#groups.delete(key);
+    }
+  }
+
+  #expireGroup(group: GroupCounters, oldestMs: number): void {
+    const { requests, owner, tenant } = group;
+    for (const [hash, { lastMs }] of requests)
+      if (lastMs < oldestMs && requests.delete(hash)) this.#requestQuota.take(owner, -1, tenant);
+    if (group.rest !== undefined && group.rest.lastMs < oldestMs) group.rest = undefined;
+    group.isExpired = requests.size === 0 && group.rest === undefined;
+    if (group.isExpired) this.#groupQuota.take(owner, -1, tenant);
+  }
+}
+
+const recorded = (name: string | undefined): string | undefined =>
+  name !== undefined && RECORDED_NAME.test(name) ? name : undefined;
+
+class CallCounter {
+  count = 0;
+  lastMs = 0;
+  readonly #request: RequestAttributes | undefined;
+  /** The time and the count at the start of the current window, and of the previous one. */
+  #windowMs = Number.NEGATIVE_INFINITY;
+  #windowCount = 0;
+  #previousMs = 0;
+  #previousCount = 0;
+
+  constructor(request: RequestAttributes | undefined) {
+    this.#request = request;
+  }
+
+  add(nowMs: number): void {
+    if (nowMs - this.#windowMs >= RATE_WINDOW_MS) this.#beginWindow(nowMs);
+    this.count++;
+    this.lastMs = nowMs;
+  }
+
+  #beginWindow(nowMs: number): void {
+    const wasIdle = nowMs - this.#windowMs >= 2 * RATE_WINDOW_MS;
+    this.#previousMs = wasIdle ? nowMs : this.#windowMs;
+    this.#previousCount = wasIdle ? this.count : this.#windowCount;
+    this.#windowMs = nowMs;
+    this.#windowCount = this.count;
+  }
+
+  read(nowMs: number): RecordedCall {
+    const seconds = Math.max(1, (nowMs - this.#previousMs) / 1_000);
+    return {
+      request: this.#request,
+      count: this.count,
+      perSecond: (this.count - this.#previousCount) / seconds,
+      idleMs: Math.round(nowMs - this.lastMs),
+    };
+  }
+}

@@ -1,0 +1,52 @@
+// Describes a connection for the record of distinct calls (agent/observe/calls/call-recorder.ts).
+import type { OriginalDestination } from "../../base/net/net.ts";
+import type { GroupCounters } from "../../observe/calls/call-recorder.ts";
+import type { Caller } from "../../policy/request-view.ts";
+import type { Service } from "../../policy/snapshot.ts";
+import type { Inbound } from "./arrival.ts";
+import type { ClientView } from "./mesh-view.ts";
+
+type Attributes = GroupCounters["connection"];
+
+/** `hello` is the ClientHello of a connection whose TLS the agent does not terminate. */
+export function inboundConnection(
+  { view, at, workload, reached, isGatewayPort, isTls, serverName }: Inbound,
+  caller: Caller,
+  protocol: Attributes["protocol"],
+  hello?: { readonly serverName: string | undefined },
+): Attributes {
+  return {
+    side: isGatewayPort ? "gateway" : "inbound",
+    protocol,
+    workload: `${workload.namespace}/${workload.name}`,
+    caller: caller.identity,
+    port: reached.port,
+    service: view.snapshot.services[at.service ?? -1]?.host,
+    isServiceNamed: reached.service !== undefined,
+    source: caller.address,
+    destination: reached.address,
+    isTls: isTls === true || hello !== undefined,
+    serverName: serverName ?? hello?.serverName ?? "",
+  };
+}
+
+/** `service` is undefined for a destination that the mesh does not know. */
+export function outboundConnection(
+  client: ClientView,
+  service: Service | undefined,
+  { address, port, serverName }: OriginalDestination & { readonly serverName?: string | undefined },
+  protocol: Attributes["protocol"],
+): Attributes {
+  const workload = client.mesh.snapshot.workloads[client.workload ?? -1];
+  return {
+    side: "outbound",
+    protocol,
+    workload: workload === undefined ? "" : `${workload.namespace}/${workload.name}`,
+    caller: client.identity,
+    port,
+    service: service?.host,
+    destination: address,
+    isTls: serverName !== undefined,
+    serverName: serverName ?? "",
+  };
+}

@@ -1,0 +1,59 @@
+// Implements `meshctl policy suggest`: prints the least policies for the recorded calls as YAML.
+import type { PolicySuggestion } from "../../../agent/api/operator/policy-suggestion.ts";
+import {
+  type AddCommand,
+  type CommandContext,
+  clientOf,
+  type OutputOptions,
+  type ServerOptions,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
+import { clean } from "../../output/output.ts";
+import { period } from "../../output/prediction-text.ts";
+
+interface SuggestOptions extends OutputOptions, ServerOptions {
+  readonly namespace?: string;
+}
+
+export const addPolicySuggest: AddCommand = (policy, cli) => {
+  const command = policy
+    .command("suggest")
+    .summary("print the least policies for recorded calls, and unused rules")
+    .description(
+      "Prints one AuthorizationPolicy for each workload, which allows only the calls that its agents recorded and that are allowed now. Comments list the existing rules that no recorded call used. Paths and addresses need the tap role.",
+    )
+    .argument("[workload]", "only workloads with this name")
+    .option("-n, --namespace <name>", "only workloads of this namespace")
+    .action((workload: string | undefined, options: SuggestOptions) =>
+      suggest(cli, workload, options),
+    );
+  withServer(withOutput(command));
+  examples(command, "meshctl policy suggest", "meshctl policy suggest hello -n default");
+};
+
+async function suggest(
+  cli: CommandContext,
+  workload: string | undefined,
+  options: SuggestOptions,
+): Promise<void> {
+  const { terminal } = cli;
+  const suggestion = await clientOf(cli, options).suggestPolicies(options.namespace, workload);
+  for (const warning of suggestion.warnings) terminal.err(`warning: ${clean(warning)}`);
+  if (options.output === "json") return terminal.out(JSON.stringify(suggestion, null, 2));
+  const { stringify } = await import("../../output/yaml-package.ts");
+  for (const line of commentsOf(suggestion)) terminal.out(`# ${clean(line)}`);
+  for (const policy of suggestion.policies) terminal.out(`---\n${stringify(policy).trimEnd()}`);
+}
+
+const commentsOf = ({ overMs, unusedRules }: PolicySuggestion): string[] => [
+  overMs === undefined
+    ? "No call record was read."
+    : `The records cover the last ${period(overMs)}. Calls outside this period are missing and would be denied.`,
+  "ALLOW policies add up: delete the wider ones after you apply these.",
+  ...unusedRules.map(
+    ({ policy, action, rule }) =>
+      `Unused: AuthorizationPolicy ${policy}, spec.rules[${rule}] (${action.toUpperCase()})`,
+  ),
+];

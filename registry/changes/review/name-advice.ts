@@ -1,0 +1,75 @@
+// Adds "did you mean" to the compiler's warnings about hosts and subsets that do not exist. The
+// compiler cannot, because it may see only a slice of the mesh.
+import { specOf, titleOf } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import { suggest } from "../../../agent/api/schema/suggest.ts";
+import type { Problem } from "../../../agent/base/result.ts";
+import { HostResolver } from "../../../agent/policy/match/hosts.ts";
+import type { Candidate } from "../compile-hosts.ts";
+import { hostsIn } from "../rule-references.ts";
+
+/** Each suggestion reads all services. */
+const SUGGESTIONS_MAX = 8;
+const NAME_PATH = /\.(host|hosts\[\d+\]|subset|backendRefs\[\d+\]\.name)$/;
+
+export function withNameAdvice(
+  problems: readonly Problem[],
+  put: readonly ResourceDocument[],
+  candidate: Candidate,
+): Problem[] {
+  let left = SUGGESTIONS_MAX;
+  return problems.map((problem) => {
+    if (!NAME_PATH.test(problem.path) || left-- <= 0) return problem;
+    const document = put.find((one) => titleOf(one) === problem.document);
+    const meant = document && meantAt(document, problem.path, candidate);
+    return meant
+      ? { ...problem, reason: `${problem.reason}: did you mean \`${meant}\`?` }
+      : problem;
+  });
+}
+
+function meantAt(
+  document: ResourceDocument,
+  path: string,
+  { catalog, publication: { resources } }: Candidate,
+): string | undefined {
+  const resolver = new HostResolver(catalog.services);
+  const resolved = (one: ResourceDocument) =>
+    hostsIn(one).map((host) => resolver.resolve(host, one.metadata.namespace));
+  const host = resolver.resolve(
+    textAt(document, path.replace(/subset$/, "host")),
+    document.metadata.namespace,
+  );
+  const isSubset = path.endsWith("subset");
+  const written = isSubset ? textAt(document, path) : host;
+  const known = isSubset
+    ? resources
+        .filter((one) => one.kind === "DestinationRule" && resolved(one).includes(host))
+        .flatMap((one) => specOf(one, "DestinationRule").subsets?.map(({ name }) => name) ?? [])
+    : [
+        ...catalog.services.map((one) => one.host),
+        ...resources.filter(({ kind }) => kind === "ServiceEntry").flatMap(hostsIn),
+      ];
+  return known.includes(written) || written.includes("*") ? undefined : suggestName(written, known);
+}
+
+function textAt(document: ResourceDocument, path: string): string {
+  let value: unknown = document;
+  for (const key of path.match(/\w+/g) ?? [])
+    value = (value as Record<string, unknown> | undefined)?.[key];
+  return typeof value === "string" ? value : "";
+}
+
+/**
+ * Like suggest(), for names with parts, such as `default/shop`. Each part must be close, or a long
+ * namespace would make all its short names look alike.
+ */
+export function suggestName(name: string, known: readonly string[]): string | undefined {
+  const parts = name.split(/[./]/);
+  const isClose = (part: string, i: number): boolean =>
+    suggest(parts[i] ?? "", [part]) !== undefined;
+  return suggest(
+    name,
+    known.filter((one) => one.split(/[./]/).every(isClose)),
+  );
+}

@@ -1,0 +1,230 @@
+// Replays recorded calls against one host's snapshot: finds the port, gateway server or service of
+// each call as the data path does, and evaluates its policies and routes.
+import type { RequestAttributes } from "../../agent/api/telemetry/recorded-calls.ts";
+import {
+  type GatewayHttp,
+  type GatewayPort,
+  tlsServerFor,
+} from "../../agent/policy/gateway-ports.ts";
+import { virtualHostsOf } from "../../agent/policy/lookup/gateway-hosts.ts";
+import { portOf, type ServiceAt } from "../../agent/policy/lookup/service-names.ts";
+import { Tables } from "../../agent/policy/lookup/tables.ts";
+import { bareHost } from "../../agent/policy/match/hosts.ts";
+import { hiddenKey, type ServicePort, type Snapshot } from "../../agent/policy/snapshot.ts";
+import { type KnownConnection, KnownRequest } from "./known-call.ts";
+import { certain, dependsOn, type Outcome } from "./outcome.ts";
+import { afterExtAuthz, afterPlugins, type CalledPort, replayAccess } from "./replay-access.ts";
+import { clusterOutcome, NO_ROUTE, replayHttpRoutes, replayTcpRoutes } from "./replay-routes.ts";
+
+const PASSES = certain("passes");
+const UNDECLARED: Outcome = {
+  is: "unknown",
+  reason: "the workload or its port leaves a host",
+  basis: undefined,
+};
+const NO_SERVER = certain("unroutable", "the gateway has no such port or server");
+const BLOCKED = certain("refused", "the outbound policy is REGISTRY_ONLY");
+const PASSTHROUGH: Outcome = {
+  is: "known",
+  parts: [{ kind: "passes", share: 1, to: { service: "PassthroughCluster" }, reason: "" }],
+};
+
+export class HostReplay {
+  readonly snapshot: Snapshot;
+  readonly #tables: Tables;
+  readonly #workloads: ReadonlyMap<string, number>;
+  readonly #services: ReadonlyMap<string, number>;
+
+  constructor(snapshot: Snapshot) {
+    this.snapshot = snapshot;
+    this.#tables = new Tables(snapshot);
+    this.#workloads = new Map(
+      snapshot.workloads.map((one, i) => [`${one.namespace}/${one.name}`, i]),
+    );
+    this.#services = new Map(snapshot.services.map(({ host }, i) => [host, i]));
+  }
+
+  /** False if the host could not make or receive the call. Its entry is then outdated or forged. */
+  has(connection: KnownConnection): boolean {
+    if (connection.side !== "outbound") return this.calledPort(connection) !== undefined;
+    return this.#client(connection)?.identity === (connection.caller ?? "");
+  }
+
+  /** Undefined for an outbound call, and for a port that the host does not serve. */
+  calledPort(connection: KnownConnection): CalledPort | undefined {
+    const workload = this.#workload(connection);
+    if (workload === undefined || connection.side === "outbound") return undefined;
+    const isUdp = connection.protocol === "udp";
+    const port =
+      connection.side === "gateway"
+        ? this.#gateway(connection)?.at
+        : workload.ports.find(
+            (one) => one.appPort === connection.port && (one.protocol === "udp") === isUdp,
+          );
+    return port && { workload, port };
+  }
+
+  /** The decision of the called workload's or gateway's policies. */
+  access(connection: KnownConnection, request: RequestAttributes): Outcome {
+    const called = this.calledPort(connection);
+    if (called !== undefined) return replayAccess(called, connection, request);
+    return connection.side === "inbound" ? UNDECLARED : PASSES;
+  }
+
+  /** The decision of the client's or the gateway's routes. */
+  route(connection: KnownConnection, recorded: RequestAttributes): Outcome {
+    if (connection.side === "inbound") return PASSES;
+    const workload = this.#workload(connection);
+    const seen = afterPlugins(workload, recorded);
+    const isChecked =
+      connection.side === "gateway" && workload?.authorization.extAuthz !== undefined;
+    const request = new KnownRequest(isChecked ? afterExtAuthz(seen) : seen, workload?.tokenRules);
+    if (connection.side === "outbound") return this.#outbound(connection, request);
+    const gateway = this.#gateway(connection);
+    if (gateway === undefined) return NO_SERVER;
+    if ("routes" in gateway) return replayTcpRoutes(this.snapshot, gateway.routes, connection);
+    return this.#served(
+      (connection.caller && gateway.members) || gateway.serves,
+      connection,
+      request,
+    );
+  }
+
+  #workload({ workload }: KnownConnection) {
+    return this.snapshot.workloads[this.#workloads.get(workload) ?? -1];
+  }
+
+  #client(connection: KnownConnection) {
+    return connection.workload === "" ? this.snapshot.host : this.#workload(connection);
+  }
+
+  #gateway({ workload, port, protocol, destination }: KnownConnection) {
+    const { gateways = [], udpGateways = [] } = this.snapshot;
+    const found = [...(protocol === "udp" ? udpGateways : gateways)].filter(
+      (one) => one.workload === this.#workloads.get(workload) && one.at.appPort === port,
+    );
+    return found.find(({ at }) => at.appAddress === destination) ?? found[0];
+  }
+
+  #served(
+    serves: GatewayPort["serves"],
+    connection: KnownConnection,
+    request: KnownRequest,
+  ): Outcome {
+    if (serves.is !== "tls")
+      return connection.isTls
+        ? dependsOn("the client's protocol")
+        : this.#routed(serves, connection, request);
+    if (!connection.isTls) return dependsOn("the client's protocol");
+    const { serverName } = connection;
+    if (serverName === undefined) {
+      const basis = serves.servers.map((one) => ({
+        ...one,
+        serves: this.#routed(one.serves, connection, request),
+      }));
+      return dependsOn("the SNI", basis);
+    }
+    const server = tlsServerFor(serves, serverName || undefined);
+    if (server === undefined) return NO_SERVER;
+    const outcome = this.#routed(server.serves, connection, request);
+    const clients = server.terms?.clients;
+    const named = request.authority && tlsServerFor(serves, bareHost(request.authority));
+    if (named && named !== server)
+      return dependsOn("the client's reuse of connections", [outcome, clients]);
+    return outcome.is === "unknown"
+      ? { ...outcome, basis: [outcome.basis, clients] }
+      : { ...outcome, parts: outcome.parts.map((part) => ({ ...part, tls: [part.tls, clients] })) };
+  }
+
+  #routed(
+    serves: NonNullable<GatewayPort["members"]>,
+    connection: KnownConnection,
+    request: KnownRequest,
+  ): Outcome {
+    if (serves.is === "tcp") return replayTcpRoutes(this.snapshot, serves.routes, connection);
+    if (connection.protocol !== "http") return dependsOn("the client's protocol");
+    const outcomeOf = ({ routes, wantsHttps }: GatewayHttp["hosts"][number]): Outcome => {
+      if (wantsHttps && request.scheme === "http")
+        return certain("passes", "the gateway redirects to HTTPS");
+      const outcome = replayHttpRoutes(this.snapshot, routes, request);
+      return wantsHttps && request.scheme !== "https" ? dependsOn("the scheme", outcome) : outcome;
+    };
+    const readsHost = serves.hosts.some(({ names }) => names.some((name) => name !== "*"));
+    if (readsHost && request.recorded.authority === undefined)
+      return dependsOn(
+        "the host",
+        serves.hosts.map((one) => [one.names, outcomeOf(one)]),
+      );
+    const host = virtualHostsOf(serves).find(request.authority)?.source;
+    return host === undefined ? NO_ROUTE : outcomeOf(host);
+  }
+
+  #outbound(connection: KnownConnection, request: KnownRequest): Outcome {
+    const { snapshot } = this;
+    const client = this.#client(connection);
+    if (client === undefined) return UNDECLARED;
+    const isOpen = (client.outboundPolicy ?? snapshot.outboundPolicy) === "allow_any";
+    const at = this.#serviceAt(connection, request);
+    const port = at && snapshot.services[at.service]?.ports[at.portIndex];
+    if (at === undefined || port === undefined)
+      return this.#withoutService(connection, request, isOpen);
+    if (!client.hides?.includes(hiddenKey(at.service, at.port)))
+      return this.#toService(port, connection, request);
+    return isOpen ? clusterOutcome(snapshot, port.bare ?? port.cluster) : BLOCKED;
+  }
+
+  #serviceAt(connection: KnownConnection, { authority }: KnownRequest): ServiceAt | undefined {
+    const { service = "", port, protocol, destination, serverName } = connection;
+    const tables = this.#tables;
+    const index = this.#services.get(service);
+    const own =
+      index === undefined ? undefined : portOf(this.snapshot, index, port, protocol === "udp");
+    if (protocol === "udp" || service.endsWith(".mesh") || (own && !service.startsWith("*")))
+      return own;
+    const named =
+      protocol === "http"
+        ? tables.serviceByHost(authority || service, port)
+        : tables.serviceByServerName(serverName || service, port);
+    if (own !== undefined || destination === undefined) return named ?? own;
+    return (
+      tables.serviceAt(destination, port) ?? named ?? tables.fallbackService(destination, port)
+    );
+  }
+
+  #withoutService(connection: KnownConnection, request: KnownRequest, isOpen: boolean): Outcome {
+    const { service, port, protocol, destination, serverName } = connection;
+    if (service?.endsWith(".mesh"))
+      return certain("unroutable", "the service or its port does not exist");
+    if (service !== undefined && isOpen) return dependsOn("the name's address outside the mesh");
+    // The agent reads a host or an SNI only on the ports of services.
+    const name = protocol === "http" ? request.recorded.authority : serverName;
+    const rivals = this.snapshot.services
+      .filter(
+        ({ host, ports }) => !host.endsWith(".mesh") && ports.some((one) => one.port === port),
+      )
+      .map(({ host }) => host);
+    const isEndpoint = destination && this.#tables.endpointAt(destination, port) !== undefined;
+    if (isEndpoint || (rivals.length > 0 && !(name && destination)))
+      return dependsOn("the destination's name or address", [rivals, isOpen]);
+    return isOpen ? PASSTHROUGH : BLOCKED;
+  }
+
+  #toService(port: ServicePort, connection: KnownConnection, request: KnownRequest): Outcome {
+    const [snapshot, tables] = [this.snapshot, this.#tables];
+    const workload = this.#workloads.get(connection.workload);
+    if (connection.protocol === "http" && port.protocol !== "tcp")
+      return replayHttpRoutes(snapshot, tables.httpRoutesFor(workload, port), request);
+    const whole = clusterOutcome(snapshot, tables.clusterFor(workload, port));
+    if (connection.protocol === "udp") return whole;
+    const isGrpc =
+      port.protocol === "auto" && tables.httpRoutesFor(workload, port).some((one) => one.isGrpc);
+    if (port.protocol === "http" || isGrpc) return dependsOn("the client's protocol");
+    const named = tables.tlsRoutesFor(workload, port);
+    if (named.length === 0)
+      return replayTcpRoutes(snapshot, tables.tcpRoutesFor(workload, port), connection, whole);
+    return replayTcpRoutes(snapshot, named, {
+      ...connection,
+      serverName: connection.serverName || undefined,
+    });
+  }
+}

@@ -1,0 +1,119 @@
+// A recorded call as the real matchers see it, and three-valued logic for the attributes that the
+// record lacks. A matcher's result counts only if no missing attribute could change it.
+import type {
+  ConnectionAttributes,
+  RequestAttributes,
+} from "../../agent/api/telemetry/recorded-calls.ts";
+import type { TokenRule } from "../../agent/policy/jwt-rules.ts";
+import { ID_SEGMENT, isIdSegment } from "../../agent/policy/match/path-template.ts";
+import type { RequestView } from "../../agent/policy/request-view.ts";
+import { nameBitOf } from "../../agent/protocol/http1/head.ts";
+
+/** A string means unknown, and names the missing attribute, such as `the path`. */
+export type Truth = boolean | string;
+
+export const not = (a: Truth): Truth => (typeof a === "string" ? a : !a);
+export const and = (a: Truth, b: Truth): Truth => (a === true || b === false ? b : a);
+
+export function some<T>(items: readonly T[], test: (item: T) => Truth): Truth {
+  let found: Truth = false;
+  for (const item of items) {
+    const truth = test(item);
+    if (truth === true) return true;
+    found ||= truth;
+  }
+  return found;
+}
+
+export const every = <T>(items: readonly T[], test: (item: T) => Truth): Truth =>
+  not(some(items, (item) => not(test(item))));
+
+export interface KnownConnection extends ConnectionAttributes {
+  /** The change may give the client another identity, or none. */
+  readonly mayChangeIdentity?: boolean;
+}
+
+/** The literal text of a path pattern before its wildcard, and after it. */
+export interface PathPattern {
+  readonly head: string;
+  /** Absent: the pattern has no wildcard that spans segments. */
+  readonly tail?: string | undefined;
+  readonly ignoresCase?: boolean | undefined;
+}
+
+/** No pattern has this character, so only a wildcard matches it. */
+const ANY_ID = "\0";
+
+/** As a RequestView, it has no header, query or token. */
+export class KnownRequest implements RequestView {
+  readonly recorded: RequestAttributes;
+  readonly method: string;
+  readonly path: string;
+  readonly authority: string;
+  readonly scheme: string;
+  /** True if `path` is the path of every such request. */
+  readonly isExact: boolean;
+  /** The rules that may find a token in the request. */
+  readonly tokenRules: readonly TokenRule[];
+  #segments: readonly string[] | undefined;
+
+  constructor(recorded: RequestAttributes, tokenRules: readonly TokenRule[] = []) {
+    this.recorded = recorded;
+    this.method = recorded.method ?? "";
+    this.path = recorded.path?.replaceAll(ID_SEGMENT, ANY_ID) ?? "/";
+    this.authority = recorded.authority ?? "";
+    this.scheme = recorded.scheme ?? "";
+    this.isExact = this.path === recorded.path;
+    this.tokenRules = tokenRules.filter(({ from }) =>
+      from.some(({ is, name }) =>
+        is === "param"
+          ? recorded.hasQuery !== false
+          : this.#mayHaveSent(is === "cookie" ? is : name),
+      ),
+    );
+  }
+
+  header(): undefined {
+    return undefined;
+  }
+  headerValues(): readonly string[] {
+    return [];
+  }
+
+  /** Includes the headers that the agent adds before it evaluates policies and routes. */
+  mayHaveHeader(name: string): boolean {
+    const isWritten = ({ payloadHeader, claimHeaders = [] }: TokenRule): boolean =>
+      payloadHeader === name || claimHeaders.some(({ header }) => header === name);
+    return (
+      this.#mayHaveSent(name) || name === "x-forwarded-proto" || this.tokenRules.some(isWritten)
+    );
+  }
+
+  #mayHaveSent(name: string): boolean {
+    return ((this.recorded.nameBits ?? -1) & nameBitOf(name.length, name.charCodeAt(0))) !== 0;
+  }
+
+  /**
+   * Runs the pattern's real matcher on two paths of the template. The ids of the first match only
+   * wildcards. Those of the second are copied from the pattern, so it matches if any path does.
+   */
+  matchesPath(pattern: PathPattern, matches: (path: string) => boolean): Truth {
+    if (this.recorded.path === undefined)
+      return (pattern.tail === "" && "/".startsWith(pattern.head)) || "the path";
+    if (matches(this.path)) return true;
+    return !this.isExact && matches(this.#closestTo(pattern)) && "an id in the path";
+  }
+
+  #closestTo({ head, tail, ignoresCase }: PathPattern): string {
+    this.#segments ??= this.path.split("/");
+    const [first, last] = [head.split("/"), tail?.split("/") ?? []];
+    const offset = this.#segments.length - last.length;
+    const closest = this.#segments.map((segment, i) => {
+      if (segment !== ANY_ID) return segment;
+      const text = (first[i] ?? "") + (last[i - offset] ?? "");
+      const isPartial = tail !== undefined && (i === first.length - 1 || i === offset);
+      return text !== "" && (isPartial || ignoresCase || isIdSegment(text)) ? text : segment;
+    });
+    return closest.join("/");
+  }
+}

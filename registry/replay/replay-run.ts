@@ -1,0 +1,153 @@
+// One pass over the call records of many hosts. It yields to the event loop, ends at a time limit,
+// and collects the gaps in its data.
+import type { Role } from "../../agent/api/operator/roles.ts";
+import type { CallGroup, RecordedCall } from "../../agent/api/telemetry/recorded-calls.ts";
+import { addTo } from "../../agent/base/add-to.ts";
+import type { Clock } from "../../agent/base/clock.ts";
+import { WorkExceeded, WorkMeter } from "../../agent/policy/compile/inputs/work-meter.ts";
+import { type Candidate, dryCompileHost } from "../changes/compile-hosts.ts";
+import { labelOf, referencedNames } from "../changes/rule-references.ts";
+import { WORK_MAX, type WorkLimit } from "../changes/work-limit.ts";
+import {
+  fetchRecords,
+  HOSTS_PER_BATCH,
+  mayTapGroup,
+  parseCallRecord,
+  type RecordSources,
+  withoutTapData,
+} from "./host-records.ts";
+import { HostReplay } from "./host-replay.ts";
+
+export interface ReplayDeps extends RecordSources {
+  readonly clock: Pick<Clock, "nowMs">;
+}
+
+export interface Requester {
+  readonly roles: readonly Role[];
+  /** Absent for an admin. */
+  readonly workLimit?: WorkLimit | undefined;
+}
+
+const RUN_MAX_MS = 8_000;
+/** The computing time that costs a reader or writer its whole work limit. */
+const LIMITED_BUSY_MAX_MS = 3_000;
+const YIELD_AFTER_MS = 5;
+const HOSTS_NAMED_MAX = 5;
+
+const GAPS = {
+  silent: "no call record arrived from",
+  full: "the call record is full, and lacks some calls or their paths, on",
+  late: "the time limit ended the replay before the end of",
+};
+
+export class ReplayRun {
+  /** Distinct calls so far. */
+  replayed = 0;
+  /** The shortest period that a host's record covers. Undefined: no record arrived. */
+  overMs: number | undefined;
+  /** True if the operator lacks the tap role for some calls. */
+  isRedacted = false;
+  readonly #requester: Requester;
+  readonly #deps: ReplayDeps;
+  readonly #gaps = new Map<keyof typeof GAPS, string[]>();
+  readonly #startMs: number;
+  #resumedMs: number;
+  #busyMs = 0;
+
+  constructor(requester: Requester, deps: ReplayDeps) {
+    this.#requester = requester;
+    this.#deps = deps;
+    this.#startMs = deps.clock.nowMs();
+    this.#resumedMs = this.#startMs;
+  }
+
+  get gaps(): string[] {
+    return [...this.#gaps].map(([gap, hosts]) => {
+      const more = hosts.length - HOSTS_NAMED_MAX;
+      return `${GAPS[gap]} ${hosts.slice(0, HOSTS_NAMED_MAX).join(", ")}${more > 0 ? ` and ${more} more hosts` : ""}`;
+    });
+  }
+
+  /** Visits each host whose record arrives, until a limit ends the run. */
+  async eachHost(
+    hosts: readonly string[],
+    visit: (host: string, groups: readonly CallGroup[]) => Promise<void>,
+  ): Promise<void> {
+    let records = new Map<string, unknown>();
+    for (const [i, host] of hosts.entries()) {
+      try {
+        if (i % HOSTS_PER_BATCH === 0)
+          records = await this.#pause(() =>
+            fetchRecords(this.#deps, hosts.slice(i, i + HOSTS_PER_BATCH)),
+          );
+        const groups = this.#groupsOf(host, records.get(host));
+        if (groups !== undefined) await visit(host, groups);
+        if (this.#isDue) await this.#pause(nextIteration);
+      } catch (error) {
+        if (!(error instanceof WorkExceeded)) throw error;
+        this.#gaps.set("late", hosts.slice(i));
+        return;
+      }
+    }
+  }
+
+  async eachCall({ calls }: CallGroup, visit: (call: RecordedCall) => void): Promise<void> {
+    for (const call of calls) {
+      if (this.#isDue) await this.#pause(nextIteration);
+      visit(call);
+      this.replayed++;
+    }
+  }
+
+  /** Compiles a host's snapshot, without the services that none of its calls and resources name. */
+  async compile(
+    candidate: Candidate,
+    host: string,
+    groups: readonly CallGroup[],
+  ): Promise<HostReplay> {
+    if (this.#isDue) await this.#pause(nextIteration);
+    const resources = candidate.publication.documentsFor(host);
+    const names = new Set(groups.map(({ connection }) => labelOf(connection.service ?? "")));
+    for (const one of resources) for (const name of referencedNames(one)) names.add(name);
+    // A gateway with AUTO_PASSTHROUGH serves services that no resource names.
+    const needsAll = names.has("auto_passthrough");
+    const services = candidate.catalog.services.filter(
+      (one) => needsAll || names.has(labelOf(one.host)),
+    );
+    const work = this.#requester.workLimit && new WorkMeter(WORK_MAX, WORK_MAX);
+    return new HostReplay(dryCompileHost(candidate, host, { resources, services }, work).snapshot);
+  }
+
+  #groupsOf(host: string, reply: unknown): readonly CallGroup[] | undefined {
+    const record = parseCallRecord(reply);
+    if (record === undefined) return void addTo(this.#gaps, "silent", host);
+    const lacksPaths = ({ connection, calls }: CallGroup): boolean =>
+      connection.protocol === "http" && calls.some(({ request }) => request === undefined);
+    if (record.dropped > 0 || record.groups.some(lacksPaths)) addTo(this.#gaps, "full", host);
+    this.overMs = Math.min(this.overMs ?? record.overMs, record.overMs);
+    return record.groups.map((group) => {
+      if (mayTapGroup(this.#requester.roles, group)) return group;
+      this.isRedacted = true;
+      return withoutTapData(group);
+    });
+  }
+
+  get #isDue(): boolean {
+    return this.#deps.clock.nowMs() - this.#resumedMs >= YIELD_AFTER_MS;
+  }
+
+  /** Charges the time since the last pause, and waits. Throws WorkExceeded at a limit. */
+  async #pause<T>(wait: () => Promise<T>): Promise<T> {
+    const { clock } = this.#deps;
+    const { workLimit } = this.#requester;
+    this.#busyMs += clock.nowMs() - this.#resumedMs;
+    workLimit?.record((WORK_MAX * this.#busyMs) / LIMITED_BUSY_MAX_MS);
+    const isSpent = workLimit !== undefined && this.#busyMs > LIMITED_BUSY_MAX_MS;
+    if (isSpent || clock.nowMs() - this.#startMs > RUN_MAX_MS) throw new WorkExceeded();
+    const result = await wait();
+    this.#resumedMs = clock.nowMs();
+    return result;
+  }
+}
+
+const nextIteration = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
