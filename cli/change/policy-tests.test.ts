@@ -166,3 +166,52 @@ test("a writer's test neither targets nor blocks another namespace", async () =>
     ending(0, "PolicyTest team/access"),
   );
 });
+
+test("tests that exceed their namespace's budget fail", async () => {
+  const rules = Array.from(
+    { length: 500 },
+    (_, i) => admitting(`${i}`.padEnd(120, "s")).rules,
+  ).flat();
+  const many = testOf("default", ...Array.from({ length: 256 }, () => VISITOR));
+  const documents = [policy("readers", { rules }), many];
+  const { body } = await repo.mesh.request("POST", "/v1/apply", { documents });
+  expect(JSON.stringify(body)).toContain("too expensive to run");
+});
+
+test("cases cover a gateway's listeners, and the tasks of a TaskWorkload", async () => {
+  const door = resource("Workload", "door", "default", {
+    hosts: ["a"],
+    serviceAccount: "door",
+    process: { agent: true },
+  });
+  const listeners = [{ name: "http", port: 8081, protocol: "HTTP" }];
+  const group = "gateway.networking.k8s.io";
+  const gateway = {
+    ...resource("Gateway", "door", "team", { gatewayClassName: "ironmesh", listeners }),
+    apiVersion: `${group}/v1`,
+  };
+  const closed = policy(
+    "closed",
+    { targetRefs: [{ kind: "Gateway", group, name: "door" }] },
+    "team",
+  );
+  const services = [{ name: "jobs", ports: [{ port: 80 }] }];
+  const jobs = resource("TaskWorkload", "jobs", "default", {
+    source: "nomad",
+    nomad: { namespace: "a", job: "b" },
+    serviceAccount: "jobs",
+    services,
+  });
+  const atPort = (port: number) => [
+    door,
+    gateway,
+    closed,
+    jobs,
+    testOf("default", { ...VISITOR, from: "jobs", to: "door", port }, { ...SHOP, to: "jobs" }),
+  ];
+  expect(await offline(...atPort(8082))).toMatchObject(ending(1, "one of its listeners"));
+  await repo.mesh.apply(atPort(8081));
+  const { exitCode, err } = await repo.writer("delete ap closed -n team --yes");
+  expect(exitCode).toBe(0);
+  expect(err).toMatch(/allowed at workload door.*default\/door becomes open/s);
+});

@@ -220,6 +220,13 @@ function underDeno(deno: string): void {
     meshctl("login", first.url, ...known);
     meshctl("apply", "-f", "cli/demo/examples/canary-90-10.yaml");
     expect(meshctl("get", "virtualservices")).toMatch(/^VirtualService +default +reviews/m);
+    const files = ["workloads", "policy-test", "authorize-reviews"].map(
+      (name) => `--filename=docs/examples/${name}.yaml`,
+    );
+    expect(meshctl("policy", "test", ...files)).toContain("4 of 4 cases passed");
+    const prune = ["apply", "--applyset", "mesh", "--prune", "--yes"];
+    meshctl(...prune, ...files);
+    expect(meshctl(...prune, ...files.slice(0, 1))).toMatch(/reviews-readers +deleted/);
     expect(
       meshctl("token", "create", "--host", "vm1", "--service-account", "default/reviews"),
     ).toMatch(/im1\.\S{100}/);

@@ -8,32 +8,62 @@ import { policyScopeOf } from "../../../agent/policy/compile/workloads/policy-ta
 import { isInScope } from "../../../agent/policy/policy-scope.ts";
 import type { Edit } from "../../model/edits.ts";
 import { timeSlices } from "../check-documents.ts";
+import { WORK_MAX, type WorkLimit } from "../work-limit.ts";
 import type { DeclaredMesh, DeclaredWorkload } from "./declared-mesh.ts";
 
 type Policies = DeclaredMesh["sources"]["AuthorizationPolicy"];
+type PolicyIndex = (workload: DeclaredWorkload) => Policies;
 
-/** Yields to the event loop between workloads. */
+/** Comparisons of a policy with a workload or port that make one unit of WORK_MAX. */
+const MATCHES_PER_WORK = 100;
+
+/** Yields to the event loop between workloads. Undefined: the search exceeds `workLimit`. */
 export async function openedWorkloads(
   [before, after]: readonly [DeclaredMesh, DeclaredMesh],
   edits: readonly Edit[],
   mesh: MeshSettings,
-): Promise<OpenedWorkload[]> {
+  workLimit: WorkLimit | undefined,
+): Promise<OpenedWorkload[] | undefined> {
   const [old, now] = [policiesOf(before), policiesOf(after)];
   const titles = new Set(edits.map(({ subject }) => titleOf(subject)));
   const edited = [...old, ...now].filter(({ title }) => titles.has(title));
+  const [oldOf, nowOf, editedOf] = [indexOf(old, mesh), indexOf(now, mesh), indexOf(edited, mesh)];
   const successors = new Map(workloadsOf(after).map((one) => [one.title, one]));
   const opened: OpenedWorkload[] = [];
   const yieldIfDue = timeSlices();
+  let work = 0;
   for (const one of workloadsOf(before)) {
     await yieldIfDue();
     const next = successors.get(one.title);
-    const isSame = next !== undefined && targetKey(one) === targetKey(next);
-    if (isSame && !edited.some((policy) => policyScopeOf(policy, one, mesh.rootNamespace)))
-      continue;
-    opened.push(...compare(one, accessOf(one, old, mesh), next ? accessOf(next, now, mesh) : []));
+    const candidates = editedOf(one);
+    const isAffected =
+      next === undefined ||
+      targetKey(one) !== targetKey(next) ||
+      candidates.some((policy) => policyScopeOf(policy, one, mesh.rootNamespace));
+    const matches = isAffected
+      ? (oldOf(one).length + candidates.length) * portCountOf(next ?? one)
+      : 0;
+    work += (candidates.length + matches) / MATCHES_PER_WORK;
+    workLimit?.record(work);
+    if (workLimit !== undefined && work > WORK_MAX) return undefined;
+    if (isAffected)
+      opened.push(...compare(one, accessOf(one, oldOf, mesh), accessOf(next, nowOf, mesh)));
   }
   return opened;
 }
+
+/** Returns a lookup of the policies that may apply to a workload. */
+function indexOf(policies: Policies, { rootNamespace }: MeshSettings): PolicyIndex {
+  const groups = Map.groupBy(policies, ({ namespace }) => namespace);
+  return ({ namespace, serves }) =>
+    serves.length > 0
+      ? policies
+      : [...new Set([namespace, rootNamespace])].flatMap((one) => groups.get(one) ?? []);
+}
+
+const portCountOf = ({ backs, serves }: DeclaredWorkload): number =>
+  backs.reduce((sum, { ports, hosts }) => sum + ports.length * hosts.length, 1) +
+  serves.flatMap(({ hosts }) => hosts).length;
 
 const workloadsOf = (mesh: DeclaredMesh): DeclaredWorkload[] =>
   [...new Set(mesh.sources.Workload.map(({ namespace }) => namespace))].flatMap((namespace) =>
@@ -59,8 +89,13 @@ interface Access {
   readonly isOpen: boolean;
 }
 
-function accessOf(workload: DeclaredWorkload, policies: Policies, mesh: MeshSettings): Access[] {
-  const { allow } = compileAuthorization(policies, workload, mesh);
+function accessOf(
+  workload: DeclaredWorkload | undefined,
+  index: PolicyIndex,
+  mesh: MeshSettings,
+): Access[] {
+  if (workload === undefined) return [];
+  const { allow } = compileAuthorization(index(workload), workload, mesh);
   const at = (called: Parameters<typeof isInScope>[1], host: string): Access => {
     const scoped = allow.filter((policy) => isInScope(policy, called, host));
     const isOpen = scoped.length === 0 || scoped.some(({ rules }) => rules.length > 0);

@@ -22,8 +22,9 @@ export interface TestFailure {
   readonly problem: Problem;
   /** Identifies the case and its workload across versions of the mesh. */
   readonly key: string;
-  /** The client is missing from another namespace. */
-  readonly isForeign: boolean;
+  readonly namespace: string;
+  /** `foreign_client`: another namespace lacks the client. `work`: the tests exceed their budget. */
+  readonly cause: "case" | "foreign_client" | "work";
 }
 
 /** Runs the PolicyTests among valid resources, for `meshctl policy test`. Returns the failures. */
@@ -89,7 +90,8 @@ export class PolicyTestRunner {
         failures.push({
           problem: { document, path, reason, severity: "error" },
           key: `${document} ${i} ${subject}`,
-          isForeign,
+          namespace,
+          cause: isForeign ? "foreign_client" : subject === "work" ? "work" : "case",
         });
       };
       await this.#runCase(one, namespace, fail);

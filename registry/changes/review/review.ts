@@ -9,7 +9,8 @@ import { err, ok, type Problem, type Result } from "../../../agent/base/result.t
 import { withPendingStep } from "../../model/adoption-steps.ts";
 import type { Edit } from "../../model/edits.ts";
 import type { MeshState } from "../../store/store.ts";
-import { WORK_MAX, type WorkLimit } from "../work-limit.ts";
+import { isGateway } from "../dry-compile-slice.ts";
+import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "../work-limit.ts";
 import {
   affectsAccess,
   configuresGateways,
@@ -31,7 +32,7 @@ export interface ReviewRequest {
 }
 type Review = Pick<ApplyResponse, "warnings" | "opened" | "planId">;
 interface Rejection {
-  readonly code: "tests_failed" | "plan_changed";
+  readonly code: "invalid_resource" | "tests_failed" | "plan_changed";
   readonly problems: readonly Problem[];
 }
 
@@ -52,7 +53,8 @@ export async function reviewChange(
     return err({ code: "tests_failed", problems: errors.slice(0, LISTED_FAILURES_MAX) });
   const warnings = [...found.values()].slice(0, LISTED_FAILURES_MAX);
   if (!isDryRun && request.planId === undefined) return ok({ warnings });
-  const opened = await openedBy(state, edits, mesh);
+  const opened = await openedBy(state, request, mesh);
+  if (opened === undefined) return err({ code: "invalid_resource", problems: [TOO_MUCH_WORK] });
   const deleted = edits.flatMap(({ subject, after }) => (after ? [] : refOf(subject)));
   const planId = createHash("sha256")
     .update(JSON.stringify([deleted, opened]))
@@ -70,11 +72,16 @@ function documentsOf({ resources }: MeshState, edits: readonly Edit[] = []): Res
   ];
 }
 
-function openedBy(state: MeshState, edits: readonly Edit[], mesh: MeshSettings) {
+function openedBy(state: MeshState, { edits, workLimit }: ReviewRequest, mesh: MeshSettings) {
   const hasPolicy = state.resources.some(({ document }) => document.kind === "AuthorizationPolicy");
   if (!hasPolicy || !edits.some(({ subject }) => affectsAccess(subject))) return [];
   const [before, after] = [documentsOf(state), documentsOf(state, edits)];
-  return openedWorkloads([new DeclaredMesh(before), new DeclaredMesh(after)], edits, mesh);
+  return openedWorkloads(
+    [new DeclaredMesh(before), new DeclaredMesh(after)],
+    edits,
+    mesh,
+    workLimit,
+  );
 }
 
 /**
@@ -104,7 +111,16 @@ async function testProblems(
       clients.has(clientOf(one, namespaceOf(test))[0]),
     );
   const after = documentsOf(state, edits);
-  const tests = after.filter((one) => isPolicyTest(one) && (mayBlock(one) || hasClient(one)));
+  // A Gateway's policy also applies to workloads of other namespaces that serve it.
+  const gateways = new Set(
+    edits.some(targetsGateway)
+      ? after.filter((one) => one.kind === "Workload" && isGateway(one)).map(namespaceOf)
+      : [],
+  );
+  const tests = after.filter(
+    (one) =>
+      isPolicyTest(one) && (mayBlock(one) || hasClient(one) || gateways.has(namespaceOf(one))),
+  );
   const run = async (documents: readonly ResourceDocument[], some: readonly ResourceDocument[]) => {
     if (some.length === 0) return [];
     const runner = new PolicyTestRunner(new DeclaredMesh(documents), mesh);
@@ -119,9 +135,11 @@ async function testProblems(
   );
   const blocking = new Set(stored.map(titleOf));
   const earlier = new Set((await run(documentsOf(state), stored)).map(({ key }) => key));
-  return failures.map(({ problem, key, isForeign }) => {
+  return failures.map(({ problem, key, cause, namespace }) => {
     const { document = "" } = problem;
-    const isBroken = blocking.has(document) && !isForeign && !earlier.has(key);
+    // A writer could otherwise fill its budget, so that any mesh-wide policy exceeds it.
+    const isCaused = cause === "case" || (cause === "work" && touched.has(namespace));
+    const isBroken = blocking.has(document) && isCaused && !earlier.has(key);
     return !isForced && (written.has(document) || isBroken)
       ? problem
       : { ...problem, severity: "warning" };
@@ -129,6 +147,13 @@ async function testProblems(
 }
 
 const namespaceOf = ({ metadata }: ResourceDocument): string => metadata.namespace;
+
+const targetsGateway = ({ before, after }: Edit): boolean =>
+  [before, after].some(
+    (one) =>
+      one?.kind === "AuthorizationPolicy" &&
+      specOf(one, one.kind).targetRefs?.some(({ kind }) => kind === "Gateway"),
+  );
 
 /** Only an admin can make such an edit. */
 function changesIdentity({ before, after }: Edit): boolean {

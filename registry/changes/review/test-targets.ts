@@ -15,6 +15,7 @@ import { configuresGateways, type DeclaredMesh, type DeclaredWorkload } from "./
 const HOST = "test";
 const POSITION = { epoch: 0, version: 0 };
 const WORK_PER_CASE = 10;
+const RULES_PER_WORK = 8;
 const POLICY_CHARS_PER_WORK = 100;
 
 export interface TestTarget {
@@ -78,12 +79,14 @@ export class TestTargets {
       gatewaysBetween: () => [],
       compiled: () => workload && { workload, services },
     };
+    const { allow = [], deny = [], dryRun } = workload?.authorization ?? {};
+    const ruleCount = [...allow, ...(dryRun?.deny ?? deny)].flatMap(({ rules }) => rules).length;
     return {
       directory,
-      allowsAddresses:
-        workload?.authorization.allow.some(({ rules }) => rules.some(usesAddress)) === true,
+      allowsAddresses: allow.some(({ rules }) => rules.some(usesAddress)),
       work:
         WORK_PER_CASE +
+        ruleCount / RULES_PER_WORK +
         JSON.stringify(resources.map((one) => one.spec)).length / POLICY_CHARS_PER_WORK,
     };
   }
