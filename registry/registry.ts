@@ -231,12 +231,22 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       onEdgeReport: (host, report) => {
         series.beforeReport();
         edges.onReport(host, report, hub.latest?.facts ?? EMPTY_MESH_INDEX);
+        traffic.afterReport();
         recordings.onReport(report);
       },
       onRolloutReport: (host, report) => rollouts?.onReport(host, report),
     });
     const recordings = new Recordings({ hub, edges, clock, timers, log });
-    const traffic = new MeshTraffic({ edges, series, others, hub, clock, timers, log });
+    const traffic: MeshTraffic = new MeshTraffic({
+      facts: () => hub.latest?.facts ?? EMPTY_MESH_INDEX,
+      edges,
+      series,
+      others,
+      hub,
+      clock,
+      timers,
+      log,
+    });
     const settings: MeshSettings = {
       trustDomain: config.trustDomain,
       rootNamespace: ROOT_NAMESPACE,

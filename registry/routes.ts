@@ -1,5 +1,6 @@
 // Mounts all HTTP routes of a config server: the API, the dashboard, the metrics and the queries of
 // other servers. registry.ts creates their dependencies.
+
 import { type BackupConfig, backupRoutes } from "./backup/routes.ts";
 import { rotationShareOf } from "./credentials/rotation/progress.ts";
 import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
@@ -18,7 +19,14 @@ import {
   statusesShareOf,
 } from "./push/mesh-sessions.ts";
 import { usageQuery } from "./quota/quotas.ts";
+
+
 import { callsQuery, callsShareOf } from "./replay/host-records.ts";
+
+
+import { breakdownQuery, breakdownShareOf } from "./traffic/breakdown-view.ts";
+
+
 import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
 
 type RoutesDeps = Omit<Parameters<typeof createApp>[0], "backupRoutes"> &
@@ -52,7 +60,8 @@ function topicsOf(deps: RoutesDeps) {
     capabilities: async () => capabilitiesShareOf(hub),
     traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
     quotas: topic(usageQuery, (query) => quotas.usageHere(query)),
-    calls: topic(callsQuery, ({ hosts }) => callsShareOf(hub, hosts)),
-    minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
+    calls: topic(callsQuery, (hosts ) => callsShareOf(hub, hosts)),
+    breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
+    minute: topic(minuteQuery, (minute ) => traffic.minute(minute)),
   };
 }

@@ -79,6 +79,7 @@ import type {
   SPIFFE_PATHS,
 } from "../../agent/api/security/svid.ts";
 import type { StepRequest, StepsResponse, StepView } from "../../agent/api/session/adoption.ts";
+import type { BreakdownView } from "../../agent/api/session/breakdown.ts";
 import type {
   CredentialRequest,
   CredentialResponse,
@@ -360,6 +361,13 @@ export class ServerClient {
 
   graph(windowSeconds: number, by: "service" | "workload"): Promise<GraphView> {
     return this.#call("GET", `/v1/graph?window=${windowSeconds}&by=${by}`);
+  }
+  /** `service` is a canonical host. Without it, the result has the versions of all services. */
+  breakdown(windowSeconds: number, service = ""): Promise<BreakdownView> {
+    return this.#call(
+      "GET",
+      `/v1/breakdown?window=${windowSeconds}&service=${encodeURIComponent(service)}`,
+    );
   }
 
   rollouts(): Promise<RolloutsResponse> {

@@ -1,6 +1,9 @@
 // Formats traffic figures as the tables of `meshctl edges`, `stat` and `top`.
+
 import { Option } from "commander";
+import type { BreakdownRow } from "../../agent/api/session/breakdown.ts";
 import type {
+  Dimension,
   EdgeView,
   Figures,
   GraphView,
@@ -115,6 +118,57 @@ export function statTable({ nodes, edges }: GraphView, colours?: HealthColours):
     empty:
       "no service is declared yet: apply a Workload (/usr/share/doc/ironmesh/docs/reference/resources.md)",
   };
+}
+
+/** `rows` are of one dimension. */
+export function breakdownTable(
+  { nodes }: GraphView,
+  by: Dimension,
+  rows: readonly BreakdownRow[],
+  colours?: HealthColours,
+): Table {
+  const names = new Map(nodes.map((node) => [node.id, nameOf(node)]));
+  const details = by === "endpoint" ? (["host", "version"] as const) : [];
+  return {
+    columns: [
+      "service",
+      by,
+      ...details,
+      "share",
+      "rate",
+      "success",
+      "refused",
+      "p50",
+      "p95",
+      "p99",
+    ],
+    rows: rows.map(({ figures, ...row }) => [
+      names.get(`service/${row.service}`) ?? row.service,
+      row.name,
+      ...details.map((name) => row[name] || "-"),
+      `${decimal(100 * row.share)} %`,
+      figures.requestsPerSecond > 0
+        ? rateText(figures, "http")
+        : `${decimal(figures.connectionsPerSecond)} conn/s`,
+      successText(figures),
+      refusedText(figures),
+      ...latencies(figures),
+    ]),
+    ...paintOf(
+      colours,
+      rows.map(({ health }) => health),
+    ),
+    empty: "",
+  };
+}
+
+/** One line for each slow edge. */
+export function slowLines({ nodes }: GraphView, slow: readonly EdgeView[]): string[] {
+  const names = new Map(nodes.map((node) => [node.id, nameOf(node)]));
+  return slow.map(
+    ({ source, destination, problem }) =>
+      `slow: ${names.get(source)} → ${names.get(destination)}: ${problem}`,
+  );
 }
 
 const NOTHING =

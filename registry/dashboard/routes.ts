@@ -1,10 +1,12 @@
 // HTTP routes of the dashboard: static files, login and data. The files are public, like their
 // source; all data requires a session.
+
 import { type Context, Hono } from "hono";
 import { deleteCookie, getCookie, setCookie } from "hono/cookie";
 import { etag } from "hono/etag";
 import * as z from "zod";
 import type { ProposalPage } from "../../agent/api/operator/proposal.ts";
+import type { SeriesPage } from "../../agent/api/operator/series.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE, ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { ServiceView } from "../../agent/api/session/edges.ts";
@@ -36,7 +38,9 @@ import {
   type OperatorSessions,
   SESSION_LIFETIME_MS,
 } from "./sessions.ts";
+import { send } from "./view-routes.ts";
 import type { ChangeIndex } from "./views/change-index.ts";
+import { chartChanges } from "./views/changes-view.ts";
 import { serviceView } from "./views/service-view.ts";
 
 const LOGIN_BYTES_MAX = 4_096;
@@ -176,7 +180,7 @@ async function serviceResponse(
 
 async function seriesResponse(
   c: Context<Env>,
-  { series, hub, sessions }: DashboardDeps,
+  { series, hub, sessions, changes }: DashboardDeps,
 ): Promise<Response> {
   if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return rejectAnonymous(c);
   const [range, service] = [c.req.query("range"), c.req.query("service") || undefined];
@@ -184,7 +188,11 @@ async function seriesResponse(
     return refuse(c, 400, "invalid_range", "range must be hour or day");
   if (service !== undefined && !hub.latest?.facts.services.has(service))
     return refuse(c, 404, "not_found", "there is no such service any more");
-  return c.json(series.view(range, service));
+  const view = series.view(range, service);
+  return send(c, {
+    ...view,
+    changes: await chartChanges(changes, view.fromMs),
+  } satisfies SeriesPage);
 }
 
 async function proposalResponse(

@@ -1,6 +1,7 @@
 // Data routes for the dashboard's views of hosts, policies, certificates, changes and `explain`.
 // Each requires a session but no specific role, because the API gives the same data to every role
 // (http/route-roles.ts).
+
 import { type Context, Hono } from "hono";
 import { getCookie } from "hono/cookie";
 import type { NamesPage } from "../../agent/api/operator/page-views.ts";
@@ -8,6 +9,7 @@ import { refuse } from "../http/errors.ts";
 import type { Bindings } from "../http/peer.ts";
 import { type QuotaRoutesDeps, serveUsage } from "../http/quota/routes.ts";
 import { explainBody } from "../http/routes/explain.ts";
+import { serveBreakdown } from "../http/routes/graph.ts";
 import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
 import { resourceNameOf } from "../model/resource-reach.ts";
 import { COOKIE, withSecurityHeaders } from "./csrf.ts";
@@ -46,6 +48,7 @@ export function viewRoutes(deps: ViewDeps) {
       const session = await deps.sessions.find(getCookie(c, COOKIE, "host"));
       return serveUsage(c, session ?? { operator: "", roles: [] }, deps);
     })
+    .get("/breakdown", (c) => serveBreakdown(c, deps))
     .get("/policies", async (c) => send(c, await policiesPage(deps)))
     .get("/resource", async (c) => {
       const { kind = "", namespace = "", name = "" } = c.req.query();
@@ -99,7 +102,7 @@ const SPOOFING_CHARS = /[\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
  * Sends JSON with those characters spelled out, as in `\u202e`, so that text from a host or author
  * cannot spoof other text.
  */
-function send(c: Context, page: object): Response {
+export function send(c: Context, page: object): Response {
   const text = JSON.stringify(page).replace(
     SPOOFING_CHARS,
     (mark) => `\\\\u${mark.charCodeAt(0).toString(16).padStart(4, "0")}`,

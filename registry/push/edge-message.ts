@@ -2,6 +2,8 @@
 // are rejected.
 import * as z from "zod";
 import {
+  BREAKDOWN_NAME_CHARS_MAX,
+  DIMENSIONS,
   EDGES_FORMAT,
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
@@ -54,6 +56,15 @@ export const edgeSample = z.strictObject({
   receivedBytes: bytes,
 });
 
+export const breakdownKey = z.strictObject({
+  service: name,
+  by: z.enum(DIMENSIONS),
+  name: z.string().min(1).max(BREAKDOWN_NAME_CHARS_MAX),
+});
+const breakdownSample = edgeSample
+  .omit({ reporter: true, source: true, destination: true, protocol: true, security: true })
+  .extend(breakdownKey.shape);
+
 export const edgeReport = z.strictObject({
   type: z.literal("edges"),
   format: z.literal(EDGES_FORMAT),
@@ -62,5 +73,6 @@ export const edgeReport = z.strictObject({
     .min(1)
     .transform((ms) => Math.min(ms, REPORT_OVER_MAX_MS)),
   edges: z.array(edgeSample).max(EDGES_PER_REPORT_MAX),
+  breakdown: z.array(breakdownSample).max(EDGES_PER_REPORT_MAX).optional(),
   omitted: count,
 });

@@ -6,12 +6,13 @@ import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { EDGES_FORMAT, type EdgeSample } from "../../agent/api/session/edges.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { idOf, LinkedServers, urlOf, verified } from "../../test/support/server/linked-servers.ts";
-import { sample, TRUST_DOMAIN } from "../../test/support/server/reporting-mesh.ts";
+import { rowSample, sample, TRUST_DOMAIN } from "../../test/support/server/reporting-mesh.ts";
 import type { Peer } from "../http/peer.ts";
 import { minuteQuery, topic } from "../http/peers.ts";
 import { MeshIndex } from "../model/mesh-index.ts";
 import { QUERIES_MAX } from "../peers/other-servers.ts";
 import { runAsRequest, setQueryOwner } from "../peers/query-owner.ts";
+import { breakdownQuery, breakdownShareOf } from "../traffic/breakdown-view.ts";
 import { graphOf } from "../traffic/edge-graph.ts";
 import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "../traffic/edge-history.ts";
 import { FIELDS } from "../traffic/edge-record.ts";
@@ -70,9 +71,17 @@ function start(name: string, ...connectedHosts: string[]) {
   const [edges, others] = [new EdgeHistory(deps), link.othersOf(name)];
   const hasOtherServers = (): boolean => !others.isAlone;
   const series = new TrafficSeries({ clock, edges, facts: () => facts, hasOtherServers });
-  const traffic = new MeshTraffic({ ...deps, edges, series, others, hub: { connectedHosts } });
+  const traffic = new MeshTraffic({
+    ...deps,
+    edges,
+    series,
+    others,
+    facts: () => facts,
+    hub: { connectedHosts },
+  });
   link.serve(name, {
     traffic: topic(windowShape, (window) => trafficShareOf(edges, connectedHosts, window)),
+    breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
     minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
   });
   return {
@@ -84,6 +93,7 @@ function start(name: string, ...connectedHosts: string[]) {
         format: EDGES_FORMAT,
         overMs: 5_000,
         edges: [edgeSample],
+        breakdown: [rowSample(edgeSample, "route", "default")],
         omitted: 0,
       } as const;
       edges.onReport(host, { type: "edges", ...report }, facts);
@@ -282,4 +292,27 @@ test("a host with many large edges does not push other hosts out of a response",
   const history = { records } as unknown as EdgeHistory;
   const { edges, isCut } = trafficShareOf(history, [], { slotMs: 5_000, firstSlot: 0, endSlot: 1 });
   expect([isCut, edges.some(({ host }) => host === "vm2")]).toEqual([true, true]);
+});
+
+test("every server reports a slow edge and sums its route, also after the agent has moved", async () => {
+  const [a, b, c] = three();
+  for (let i = 0; i < 120; i++) {
+    await link.pass(5);
+    const latencies: EdgeSample["latencies"] =
+      i < 30
+        ? [
+            [3, 93],
+            [4, 7],
+          ]
+        : [[9, 100]];
+    (i < 30 || i % 2 ? a : b).receive("vm1", sample("web", "shop", { requests: 100, latencies }));
+  }
+  for (const { graph, traffic } of [a, b, c]) {
+    expect((await graph()).edges[0]?.problem).toStartWith("p95 is 975 ms, usually 14 ms");
+    const { rows } = await traffic.breakdown(
+      (await traffic.lastMinute()).window,
+      "shop.default.mesh",
+    );
+    expect(rows).toMatchObject([{ name: "default", figures: { requests: 1_200 } }]);
+  }
 });

@@ -24,6 +24,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "GET /v1/members": "read",
   "GET /v1/graph": "read",
   "GET /v1/policy/suggestion": "read",
+  "GET /v1/breakdown": "read",
   "GET /v1/quotas": "read",
   "GET /v1/rollouts": "read",
   "GET /v1/grants": "read",

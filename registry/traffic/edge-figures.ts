@@ -49,7 +49,7 @@ export function figuresOf(sum: Float64Array, windowSeconds: number): Figures {
   };
 }
 
-const callsOf = (sum: Float64Array): number => at(sum, FIELD.requests) + connectionsOf(sum);
+export const callsOf = (sum: Float64Array): number => at(sum, FIELD.requests) + connectionsOf(sum);
 
 /** Excludes denied requests, which are neither successes nor failures. */
 function successRatioOf(sum: Float64Array): number | undefined {

@@ -3,6 +3,7 @@
 // Both ends of an edge may report it. The source's report is preferred, because it includes
 // requests that never arrived. The destination's is used if the source has no agent. A client is
 // drawn as the first service that it backs, so that chains stay connected.
+
 import {
   EDGE_REPORT_INTERVAL_MS,
   type EdgeEnd,
@@ -25,6 +26,8 @@ import {
   refusedRatioOf,
 } from "./edge-figures.ts";
 import { FIELD, FIELDS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
+import type { LatencyBaselines } from "./latency-baselines.ts";
+import { type SlowEdge, slowViews } from "./slow-edges.ts";
 
 export interface GraphQuery {
   readonly nowMs: number;
@@ -50,7 +53,7 @@ interface Edge {
 }
 
 export function graphOf(
-  history: History & GraphNotes,
+  history: History & GraphNotes & { readonly baselines?: LatencyBaselines },
   facts: MeshIndex,
   query: GraphQuery,
 ): GraphView {
@@ -69,13 +72,19 @@ export function graphOf(
     nodeSum(source);
     addTo(nodeSum(destination), sum);
   }
+  const views = edgeViews(edges, windowSeconds, by === "service" ? history.baselines : undefined);
+  const slowNodes = new Set(views.filter(({ slow }) => slow).map(({ destination }) => destination));
   return {
     atMs: nowMs,
     windowSeconds,
     nodes: [...nodes.values()]
       .map(({ node, sum }) => nodeView(node, sum, windowSeconds, facts))
+      .map(
+        (node): NodeView =>
+          node.health === "ok" && slowNodes.has(node.id) ? { ...node, health: "degraded" } : node,
+      )
       .sort((a, b) => (a.id < b.id ? -1 : 1)),
-    edges: edges.map((edge) => edgeView(edge, windowSeconds)).sort(byHealthThenRate),
+    edges: views.sort(byHealthThenRate),
     notes: { omitted, evicted, refused, ...(missing.length === 0 ? {} : { missing }) },
   };
 }
@@ -135,18 +144,33 @@ function windowSumsOf(history: History, { nowMs, windowSeconds }: GraphQuery): W
  * counts once.
  */
 export function sumsByService(history: History, window: Window): Map<string, Float64Array> {
-  const recordSums = [...history.records].map((record) => {
-    const sum = new Float64Array(FIELDS);
-    record.sum(sum, window);
-    return { record, sum, responses: [] };
-  });
   const sums = new Map<string, Float64Array>();
-  for (const { record, sum } of preferSourceReports(recordSums)) {
+  for (const { record, sum } of countedOnce(history, window)) {
     const known = sums.get(record.facts.service);
     if (known === undefined) sums.set(record.facts.service, sum);
     else addTo(known, sum);
   }
   return sums;
+}
+
+/** The same by edge id in the graph of services, for the edges with requests. */
+export function sumsByEdge(
+  history: History,
+  facts: MeshIndex,
+  window: Window,
+): [string, Float64Array][] {
+  return merged(countedOnce(history, window), new Naming(facts, "service"))
+    .filter(({ protocol, sum }) => protocol === "http" && !isIdle(sum))
+    .map(({ source, destination, protocol, sum }) => [edgeId(source, destination, protocol), sum]);
+}
+
+function countedOnce(history: History, window: Window): WindowSum[] {
+  const recordSums = [...history.records].map((record) => {
+    const sum = new Float64Array(FIELDS);
+    record.sum(sum, window);
+    return { record, sum, responses: [] };
+  });
+  return preferSourceReports(recordSums);
 }
 
 /** Where both ends reported the same traffic, picks one end's records. */
@@ -312,6 +336,23 @@ function nodeView(
   };
 }
 
+function edgeViews(
+  edges: readonly Edge[],
+  windowSeconds: number,
+  baselines: LatencyBaselines | undefined,
+): EdgeView[] {
+  const slow: SlowEdge[] = [];
+  const others: EdgeView[] = [];
+  for (const edge of edges) {
+    const view = edgeView(edge, windowSeconds);
+    const baselineP95Ms = baselines?.exceededP95Ms(view.id, edge.sum);
+    if (baselineP95Ms === undefined) others.push(view);
+    else
+      slow.push({ view, baselineP95Ms, title: `${edge.source.name} → ${edge.destination.name}` });
+  }
+  return [...slowViews(slow), ...others];
+}
+
 function edgeView(
   { source, destination, protocol, sum, responses, weights }: Edge,
   windowSeconds: number,
@@ -341,8 +382,9 @@ function mtlsOf({ mutual_tls, none }: Edge["weights"]): EdgeView["mtls"] {
 }
 
 const HEALTH_ORDER = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
-/** Unhealthy edges first, then the busiest. */
+/** Unhealthy edges first, then the deepest slow ones, then the busiest. */
 const byHealthThenRate = (a: EdgeView, b: EdgeView): number =>
   HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] ||
+  Number(b.slow?.deepest === b.id) - Number(a.slow?.deepest === a.id) ||
   b.figures.requestsPerSecond - a.figures.requestsPerSecond ||
   (a.id < b.id ? -1 : 1);

@@ -1,5 +1,6 @@
 // Tests the traffic history and its graph in virtual time: which reports are trusted, their
 // retention, and the resulting figures.
+
 import { beforeEach, describe, expect, test } from "bun:test";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
@@ -12,8 +13,9 @@ import {
 import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { sample } from "../../test/support/server/reporting-mesh.ts";
+import { rowSample, sample } from "../../test/support/server/reporting-mesh.ts";
 import { MeshIndex } from "../model/mesh-index.ts";
+import { ROWS_PER_HOST_MAX } from "./breakdown-history.ts";
 import { graphOf } from "./edge-graph.ts";
 import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "./edge-history.ts";
 
@@ -378,5 +380,45 @@ describe("bounds", () => {
     report("vm1", [], 5_000, 7);
     report("vm1", [], 5_000, 3);
     expect(graph().notes).toEqual({ omitted: 10, evicted: 0, refused: {} });
+  });
+});
+
+describe("a host's breakdown", () => {
+  const edge = sample("web", "shop");
+  const namesAfter = (
+    host: string,
+    breakdown: ReturnType<typeof rowSample>[],
+    edges = [edge],
+  ): string[] => {
+    clock.pass(5_000);
+    history.onReport(
+      host,
+      { type: "edges", format: EDGES_FORMAT, overMs: 5_000, edges, breakdown, omitted: 0 },
+      facts,
+    );
+    return [...history.breakdown.rows].map(({ key }) => key.name);
+  };
+
+  test("needs an accepted edge to the service, and loses invented names", () => {
+    const rows = [
+      rowSample(edge, "version", "v2"),
+      rowSample(edge, "version", "v9"),
+      rowSample(edge, "endpoint", "10.9.9.9:80"),
+      rowSample(edge, "route", "default/none:0"),
+      rowSample(edge, "route", "default/shop:\x1b[2J"),
+    ];
+    expect(namesAfter("vm4", rows)).toEqual([]);
+    expect(namesAfter("vm1", rows)).toEqual(["v2", "(other)", "(other)", "(other)"]);
+  });
+
+  test("cannot displace another host's rows, and expires", () => {
+    const flood = Array.from({ length: 6_000 }, (_, i) =>
+      rowSample(edge, "route", `default/shop:${i}`),
+    );
+    expect(namesAfter("vm1", flood)).toHaveLength(ROWS_PER_HOST_MAX);
+    const v1 = [rowSample(edge, "version", "v1")];
+    expect(namesAfter("vm4", v1, [sample("visitor", "shop")])).toContain("v1");
+    clock.pass(2 * HOUR_MS);
+    expect(namesAfter("vm1", v1)).toEqual(["v1"]);
   });
 });

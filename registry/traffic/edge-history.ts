@@ -1,6 +1,7 @@
 // Stores the agents' traffic reports for an hour, in bounded memory. A host may report only on its
 // own workloads; other samples are rejected and counted by reason. The history is empty after a
 // restart. Agents report increments, so nothing is counted twice.
+
 import {
   EDGE_REPORT_INTERVAL_MS,
   type EdgeReport,
@@ -9,6 +10,7 @@ import {
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import type { MeshIndex } from "../model/mesh-index.ts";
+import { BreakdownHistory } from "./breakdown-history.ts";
 import { type EdgeRefusal, normalized, refusalOf } from "./edge-admission.ts";
 import { EdgeRecord, MINUTE_MS, MINUTES } from "./edge-record.ts";
 
@@ -37,6 +39,7 @@ interface ReporterState {
 }
 
 export class EdgeHistory {
+  readonly breakdown = new BreakdownHistory();
   readonly #deps: { readonly clock: Clock; readonly log: Log };
   /** Least recently reported first. */
   readonly #records = new Map<string, EdgeRecord>();
@@ -79,12 +82,17 @@ export class EdgeHistory {
     state.reportedAtMs = reportedAtMs;
     this.#omitted += report.omitted;
     this.#forgetOld(nowMs);
+    const services = new Set<string>();
     for (const sample of report.edges) {
       const refusal =
         refusalOf(sample, host, facts) ??
         this.#add(host, state, normalized(sample, facts), report.overMs, nowMs);
       if (refusal !== undefined) this.#refuse(host, state, refusal, 1);
+      else services.add(sample.service);
     }
+    for (const sample of report.breakdown ?? [])
+      if (services.has(sample.service) && facts.services.has(sample.service))
+        this.breakdown.add(host, sample, facts, nowMs - report.overMs, nowMs);
   }
 
   #add(

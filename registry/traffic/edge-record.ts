@@ -6,6 +6,7 @@ import {
   type EdgeSample,
   type FailedResponse,
   HISTOGRAM_BOUNDS,
+  type TrafficCounts,
 } from "../../agent/api/session/edges.ts";
 
 export const SLOT_MS = 5_000;
@@ -107,34 +108,42 @@ export type EdgeFacts = Pick<
   "reporter" | "source" | "destination" | "service" | "protocol" | "security"
 >;
 
-export class EdgeRecord {
-  /** The reporting host. */
-  readonly host: string;
-  readonly facts: EdgeFacts;
+export class TrafficRecord {
   reportedAtMs = 0;
   readonly #fine = new Ring(SLOT_MS, SLOTS);
   readonly #minutes = new Ring(MINUTE_MS, MINUTES);
-  #failedResponses: TimedResponse[] = [];
 
-  constructor(host: string, sample: EdgeSample) {
-    const { reporter, source, destination, service, protocol, security } = sample;
-    this.host = host;
-    this.facts = { reporter, source, destination, service, protocol, security };
-  }
-
-  add(sample: EdgeSample, fromMs: number, toMs: number): void {
+  add(sample: TrafficCounts, fromMs: number, toMs: number): void {
     const amounts = amountsOf(sample);
     this.#fine.add(amounts, fromMs, toMs);
     this.#minutes.add(amounts, fromMs, toMs);
-    if (sample.failedResponses.length === 0) return;
-    const timed = sample.failedResponses.map((response) => ({ ...response, atMs: toMs }));
-    this.#failedResponses = [...this.#failedResponses, ...timed].slice(-FAILED_RESPONSES_MAX);
   }
 
   /** Adds this window to `sum` (FIELDS numbers). */
   sum(sum: Float64Array, window: Window): void {
     const ring = window.slotMs === SLOT_MS ? this.#fine : this.#minutes;
     ring.sum(sum, window.firstSlot, window.endSlot);
+  }
+}
+
+export class EdgeRecord extends TrafficRecord {
+  /** The reporting host. */
+  readonly host: string;
+  readonly facts: EdgeFacts;
+  #failedResponses: TimedResponse[] = [];
+
+  constructor(host: string, sample: EdgeSample) {
+    super();
+    const { reporter, source, destination, service, protocol, security } = sample;
+    this.host = host;
+    this.facts = { reporter, source, destination, service, protocol, security };
+  }
+
+  override add(sample: TrafficCounts, fromMs: number, toMs: number): void {
+    super.add(sample, fromMs, toMs);
+    if (sample.failedResponses.length === 0) return;
+    const timed = sample.failedResponses.map((response) => ({ ...response, atMs: toMs }));
+    this.#failedResponses = [...this.#failedResponses, ...timed].slice(-FAILED_RESPONSES_MAX);
   }
 
   /** The retained failed responses that were reported at or after `fromMs`. */
@@ -146,7 +155,7 @@ export class EdgeRecord {
 /** A record of this server, or another server's sums of one. */
 export type SummedEdge = Pick<EdgeRecord, "host" | "facts" | "sum" | "failedResponsesSince">;
 
-function amountsOf(sample: EdgeSample): Float64Array {
+function amountsOf(sample: TrafficCounts): Float64Array {
   const amounts = new Float64Array(FIELDS);
   for (const name of [
     "requests",

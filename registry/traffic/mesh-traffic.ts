@@ -1,13 +1,17 @@
 // Merges the traffic of all config servers' agents (ADR 94). Servers exchange each host's own sums,
 // because the two ends of a request may report to different servers. An agent sends each increment
 // to only one server, so the sums of a host that moved add up.
+import type { BreakdownView } from "../../agent/api/session/breakdown.ts";
 import { EDGE_REPORT_INTERVAL_MS, type GraphNotes } from "../../agent/api/session/edges.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
+import type { MeshIndex } from "../model/mesh-index.ts";
 import { fitting, missingDataMessage, type OtherServers } from "../peers/other-servers.ts";
-import { sumsByService } from "./edge-graph.ts";
+import { readBreakdown } from "./breakdown-view.ts";
+import { sumsByEdge, sumsByService } from "./edge-graph.ts";
 import type { EdgeHistory } from "./edge-history.ts";
 import { MINUTE_MS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
+import { BASELINES_MAX, LatencyBaselines } from "./latency-baselines.ts";
 import type { TrafficSeries } from "./traffic-series.ts";
 import { dense, minuteShare, sparse, summedEdgesOf, trafficShare } from "./traffic-share.ts";
 
@@ -23,6 +27,7 @@ const MINUTE_FRESH_MS = 20_000;
 
 export interface WholeTraffic extends GraphNotes {
   readonly records: readonly SummedEdge[];
+  readonly baselines: LatencyBaselines;
   /** Hosts with a session on any server that responded. */
   readonly connected: ReadonlySet<string>;
   readonly missing: readonly string[];
@@ -35,6 +40,7 @@ export interface MeshTrafficDeps {
   readonly series: Pick<TrafficSeries, "recordMinute">;
   readonly others: OtherServers;
   readonly hub: { readonly connectedHosts: readonly string[] };
+  facts(): MeshIndex;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
@@ -42,6 +48,7 @@ export interface MeshTrafficDeps {
 
 export class MeshTraffic {
   readonly #deps: MeshTrafficDeps;
+  readonly #baselines = new LatencyBaselines();
   #last: { minute: number; atMs: number; sums: Promise<Minute> } | undefined;
   #timer: Timer | undefined;
   #isStopped = false;
@@ -68,6 +75,7 @@ export class MeshTraffic {
     const cut = shares.filter(({ share }) => share.isCut);
     return {
       records: [...edges.records, ...theirs.flatMap(summedEdgesOf)],
+      baselines: this.#baselines,
       connected: new Set([...hub.connectedHosts, ...theirs.flatMap((one) => one.connected)]),
       omitted: all.reduce((sum, one) => sum + one.omitted, 0),
       evicted: all.reduce((sum, one) => sum + one.evicted, 0),
@@ -77,6 +85,20 @@ export class MeshTraffic {
         ...cut.map(({ url }) => missingDataMessage(url, "its list of edges was truncated")),
       ],
     };
+  }
+
+  /** `service` is a canonical host. Undefined selects the versions of all services. Never rejects. */
+  breakdown(window: Window, service: string | undefined): Promise<BreakdownView> {
+    const { edges, others, facts } = this.#deps;
+    return readBreakdown(edges.breakdown, others, facts(), { window, service });
+  }
+
+  /** A single server learns its baselines here, because it runs no timer. */
+  afterReport(): void {
+    const { edges, others, clock, facts } = this.#deps;
+    const minute = Math.floor((clock.wallMs() - EDGE_REPORT_INTERVAL_MS) / MINUTE_MS) - 1;
+    if (minute !== this.#baselines.minute && others.isAlone)
+      this.#baselines.learn(minute, sumsByEdge(edges, facts(), windowOf(minute)));
   }
 
   /** Uses the graph's default window, so it usually hits the query cache. */
@@ -128,17 +150,31 @@ export class MeshTraffic {
     const minute = Math.floor(clock.wallMs() / MINUTE_MS) - 1;
     const query = { topic: "minute", body: { minute }, schema: minuteShare };
     const fromFirst = await others.queryFirst({ ...query, deadlineMs: 2 * GATHER_DEADLINE_MS });
-    const { sums, isWhole } = fromFirst ?? (await this.minute(minute));
+    const { sums, edges, isWhole } = fromFirst ?? (await this.minute(minute));
+    this.#baselines.learn(
+      minute,
+      edges.map(([id, sum]) => [id, dense(sum)]),
+    );
     series.recordMinute(minute, new Map(sums.map(([host, sum]) => [host, dense(sum)])), isWhole);
   }
 
   async #sum(minute: number): Promise<Minute> {
-    const window = { slotMs: MINUTE_MS, firstSlot: minute, endSlot: minute + 1 };
+    const window = windowOf(minute);
     const traffic = await this.read(window, GATHER_DEADLINE_MS);
     const all = [...sumsByService(traffic, window)]
       .map(([host, sum]): Minute["sums"][number] => [host, sparse(sum)])
       .filter(([, sum]) => sum.length > 0);
-    const sums = fitting(all);
-    return { sums, isWhole: traffic.missing.length === 0 && sums.length === all.length };
+    const byEdge = sumsByEdge(traffic, this.#deps.facts(), window)
+      .slice(0, BASELINES_MAX)
+      .map(([id, sum]): Minute["edges"][number] => [id, sparse(sum)]);
+    const sums = fitting([...all, ...byEdge]); // both lists share one response
+    const edges = sums.splice(all.length);
+    return { sums, edges, isWhole: traffic.missing.length === 0 && sums.length === all.length };
   }
 }
+
+const windowOf = (minute: number): Window => ({
+  slotMs: MINUTE_MS,
+  firstSlot: minute,
+  endSlot: minute + 1,
+});

@@ -1,5 +1,6 @@
 // The format in which a server sends its share of the traffic to another server (ADR 94). Every
 // string, list and number is bounded, and unknown fields are rejected.
+
 import * as z from "zod";
 import { interleave } from "../../agent/base/interleave.ts";
 import { fitting } from "../peers/other-servers.ts";
@@ -15,6 +16,7 @@ import {
   type SummedEdge,
   type Window,
 } from "./edge-record.ts";
+import { BASELINES_MAX } from "./latency-baselines.ts";
 
 /** The session limit of a server. */
 export const SHARED_HOSTS_MAX = 10_000;
@@ -22,7 +24,7 @@ export const SHARED_HOSTS_MAX = 10_000;
 const amount = z.number().min(0).max(1e24);
 export const hostName = z.string().min(1).max(253);
 /** [field, amount], without the zeros. */
-const sparseSum = z
+export const sparseSum = z
   .array(
     z.tuple([
       z
@@ -76,6 +78,8 @@ type TrafficShare = z.infer<typeof trafficShare>;
 /** One minute of the whole mesh, by service. */
 export const minuteShare = z.strictObject({
   sums: z.array(z.tuple([edgeSample.shape.service, sparseSum])).max(4 * EDGES_MAX),
+  /** The same by edge id, for the edges with requests. */
+  edges: z.array(z.tuple([z.string().max(2_048), sparseSum])).max(BASELINES_MAX),
   isWhole: z.boolean(),
 });
 

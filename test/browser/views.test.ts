@@ -8,8 +8,8 @@ import axe from "axe-core";
 import type { Page } from "playwright-core";
 import type { ListResponse } from "../../agent/api/operator/operator-api.ts";
 import { SqliteStore } from "../../registry/store/sqlite.ts";
-import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
-import { company, type Showcase, shop } from "../support/telemetry/showcase.ts";
+import { type Browser, crowdedCells, openBrowser } from "../support/telemetry/browser.ts";
+import { company, type Showcase, shop, slowCanary } from "../support/telemetry/showcase.ts";
 
 const TIMEOUT_MS = 300_000;
 const DEAD = "https://127.0.0.1:1";
@@ -55,7 +55,7 @@ function serve(start: () => Promise<Showcase>): void {
 
 /**
  * Checks the current view in both themes and screen sizes. Returns axe-core violations, displayed
- * errors and sideways scrolling.
+ * errors, crowded table cells and sideways scrolling.
  */
 async function faultsOf(name: string): Promise<string[]> {
   const faults: string[] = [];
@@ -82,6 +82,7 @@ async function faultsOf(name: string): Promise<string[]> {
         ...[...document.querySelectorAll(".error:not(:empty)")].map((one) => one.textContent),
       ];
     })()`);
+    found.push(...(await crowdedCells(page)));
     faults.push(...found.map((fault) => `${variant}: ${fault}`));
     if (directory !== undefined) await page.screenshot({ path: `${directory}/${variant}.png` });
   }
@@ -101,6 +102,38 @@ async function visitEveryView(size: number): Promise<void> {
   expect(faults).toEqual([]);
   expect(browser.errors.filter((text) => !text.includes("401 (Unauthorized)"))).toEqual([]);
 }
+
+describe("a slow canary", () => {
+  serve(slowCanary);
+
+  test(
+    "the overview names the deepest slow edge, which leads to the version and the change",
+    async () => {
+      expect(await page.innerText(".sentence")).toBe("cart → reviews and 1 more are slow");
+      expect(await page.locator(".problems .problem").allInnerTexts()).toEqual([
+        "p95 is 750 ms, usually 14 ms; this is the deepest slow edge",
+        "p95 is 750 ms, usually 14 ms; the deepest slow edge is cart → reviews",
+      ]);
+      const faults = await faultsOf("canary-graph");
+      await page.click(".problems button");
+      await page.waitForSelector(
+        ".versions tr:has-text('v2'):has-text('10.0 %'):has-text('975 ms')",
+      );
+      faults.push(...(await faultsOf("canary-service")));
+      await page.click("text=Charts, endpoints and routes");
+      await page.waitForSelector("tr:has-text('10.0.0.1:8003'):has-text('v2'):has-text('975 ms')");
+      await page.selectOption("[aria-label=Range]", "hour");
+      await page.locator(".change-mark[title*='Workload default/reviews-v2']").nth(2).waitFor();
+      await page.click(".marked summary");
+      faults.push(...(await faultsOf("canary-traffic")));
+      await page.locator("caption:text-is('Routes')").scrollIntoViewIfNeeded();
+      expect([...faults, ...(await faultsOf("canary-breakdown"))]).toEqual([]);
+      await page.click(".marked tr:has-text('reviews-v2') a");
+      await page.waitForSelector("text=meshctl undo");
+    },
+    TIMEOUT_MS,
+  );
+});
 
 describe("5 services", () => {
   serve(shop);

@@ -1,4 +1,5 @@
 // Types for the traffic time series that the config server returns to the dashboard.
+import type { ChangeRow } from "./page-views.ts";
 
 export type SeriesRange = "hour" | "day";
 
@@ -16,6 +17,11 @@ export type Measure =
   | "p99Ms";
 
 /** GET /dashboard/series?range=hour|day&service=HOST. Without `service`: the whole mesh. */
+export interface SeriesPage extends SeriesView {
+  /** The mesh's latest changes of resources since `fromMs`, newest first. */
+  readonly changes: readonly ChangeRow[];
+}
+
 export interface SeriesView {
   /** The start of the first step. The unfinished step is left out. */
   readonly fromMs: number;

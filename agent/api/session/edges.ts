@@ -50,6 +50,8 @@ export interface EdgeReport {
   readonly format: typeof EDGES_FORMAT;
   readonly overMs: number;
   readonly edges: readonly EdgeSample[];
+  /** Busiest first, and at most EDGES_PER_REPORT_MAX. */
+  readonly breakdown?: readonly BreakdownSample[] | undefined;
   /**
    * Requests and connections that no listed edge covers: those of edges over the limit, and the
    * overflow series.
@@ -68,7 +70,7 @@ export interface EdgeEnd {
 /** For `tcp` and `udp`, connections are counted. A UDP flow counts as one connection. */
 export type EdgeProtocol = "http" | "tcp" | "udp";
 
-export interface EdgeSample {
+export interface EdgeSample extends TrafficCounts {
   /** The end of the edge that this agent is on. */
   readonly reporter: "source" | "destination";
   readonly source: EdgeEnd;
@@ -78,6 +80,20 @@ export interface EdgeSample {
   readonly protocol: EdgeProtocol;
   /** `unknown`: no endpoint was reached. */
   readonly security: "mutual_tls" | "none" | "unknown";
+}
+
+export const DIMENSIONS = ["version", "endpoint", "route"] as const;
+export type Dimension = (typeof DIMENSIONS)[number];
+export const BREAKDOWN_NAME_CHARS_MAX = 253;
+
+/** The part of a service's traffic that went to one version or endpoint, or through one route. */
+export interface BreakdownSample extends TrafficCounts {
+  readonly service: string;
+  readonly by: Dimension;
+  readonly name: string;
+}
+
+export interface TrafficCounts {
   readonly requests: number;
   /** Requests that got a 5xx, or no response although the client waited. */
   readonly failed: number;
@@ -177,6 +193,12 @@ export interface EdgeView {
   readonly figures: Figures;
   /** Human-readable description of the problem. Undefined if there is none. */
   readonly problem: string | undefined;
+  /** Set if the edge is much slower than in its own past. Only a graph of services has it. */
+  readonly slow?: {
+    readonly baselineP95Ms: number;
+    /** The id of the deepest slow edge that this one leads to. It may be this edge's own. */
+    readonly deepest: string;
+  };
   /** If calls are denied, the --from and --to arguments for `meshctl explain`. */
   readonly explain?: { readonly from: string; readonly to: string } | undefined;
 }

@@ -1,6 +1,7 @@
 // Compiles access log formats that use Envoy's command operators. Data threads load this file, so
 // it imports no schema.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/observability/access_log/usage#command-operators
+
 import { addressIn, type Operator, partsOf, portIn } from "../../base/format/field-format.ts";
 import {
   boundedLine,
@@ -11,6 +12,7 @@ import {
   truncate,
   withoutQuery,
 } from "../../base/format/logged-call.ts";
+import { PHASES, phaseField } from "../../base/format/phases.ts";
 import { formatTime, unknownTimeSpecifier } from "../../base/format/time-format.ts";
 import { escapeJsonForTerminal } from "../../base/log.ts";
 import { GRPC_STATUSES } from "../../base/net/grpc-status.ts";
@@ -203,6 +205,29 @@ function grpcStatus(style: string): Result<Reader, string> {
   return ok((call) => camel(snake(call) ?? ""));
 }
 
+/** Envoy's time points, in milliseconds since the start of a request. */
+const TIME_POINTS = new Map<string, (call: LoggedCall) => number | undefined>([
+  ["DS_RX_BEG", () => 0],
+  ["DS_RX_END", (call) => call.requestMs],
+  ["US_TX_BEG", (call) => call.sentMs],
+  ["US_RX_BEG", (call) => call.responseMs],
+  ["DS_TX_END", (call) => (call.status === undefined ? undefined : call.durationMs)],
+]);
+const UNITS_PER_MS = new Map(Object.entries({ ms: 1, us: 1e3, ns: 1e6 }));
+
+function commonDuration(argument: string): Result<Reader, string> {
+  const [start = "", end = "", unit = "ms", more] = argument.split(":");
+  const [from, to, scale] = [TIME_POINTS.get(start), TIME_POINTS.get(end), UNITS_PER_MS.get(unit)];
+  if (!from || !to || !scale || more !== undefined)
+    return err(
+      `write (START:END) or (START:END:us), with two of ${[...TIME_POINTS.keys()].join(", ")}`,
+    );
+  return ok((call) => {
+    const ms = (to(call) ?? Number.NaN) - (from(call) ?? Number.NaN);
+    return ms >= 0 ? Math.round(ms * scale) : undefined;
+  });
+}
+
 const WITH_ARGUMENT = new Map<string, (argument: string) => Result<Reader, string>>([
   ["START_TIME", startTime],
   ["REQ", (argument) => headers("request", argument)],
@@ -211,6 +236,7 @@ const WITH_ARGUMENT = new Map<string, (argument: string) => Result<Reader, strin
   ["RESP", (argument) => headers("response", argument)],
   ["RESPONSE_HEADER", (argument) => headers("response", argument)],
   ["PATH", path],
+  ["COMMON_DURATION", commonDuration],
   ["GRPC_STATUS", grpcStatus],
 ]);
 
@@ -244,6 +270,8 @@ const PLAIN = new Map<string, Reader>(
     REQUEST_DURATION: ({ requestMs }) => requestMs && Math.round(requestMs),
     RESPONSE_DURATION: ({ responseMs }) => responseMs && Math.round(responseMs),
     RESPONSE_TX_DURATION: responseTxDuration,
+    UPSTREAM_CONNECTION_POOL_READY_DURATION: ({ poolReadyMs }) =>
+      poolReadyMs && Math.round(poolReadyMs),
     STREAM_ID: field("request_id"),
     TRACE_ID: field("trace_id"),
     ROUTE_NAME: field("route_name"),
@@ -267,6 +295,9 @@ const PLAIN = new Map<string, Reader>(
     IRONMESH_DIRECTION: directionOf,
     IRONMESH_WORKLOAD: ownWorkloadOf,
     IRONMESH_SERVICE: ({ traffic }) => traffic.service.host,
+    ...Object.fromEntries(
+      PHASES.map((phase) => [`IRONMESH_${phase.toUpperCase()}_DURATION`, field(phaseField(phase))]),
+    ),
   }),
 );
 

@@ -39,6 +39,10 @@ export interface LoggedCall {
   readonly responseMs?: number | undefined;
   /** Time from the start until the last byte of the request. */
   readonly requestMs?: number | undefined;
+  /** Time from the start until the last attempt got its connection. */
+  readonly sentMs?: number | undefined;
+  /** The last attempt's wait for that connection. */
+  readonly poolReadyMs?: number | undefined;
   /** Set if the agent terminates the client's TLS, or that of its agent. */
   readonly tls?: TlsParameters | undefined;
   readonly grpcStatus?: string | undefined;

@@ -1,6 +1,7 @@
 // Stream interfaces between the data path and the kernel. Streams have no buffers, and events
 // allocate nothing. agent/os implements them on epoll and the runtime's TLS.
 // test/support/network/memory-network.ts implements them in memory, on virtual time.
+import type { PhaseDurations } from "../format/phases.ts";
 import type { PeerExpiry } from "./peer-expiry.ts";
 import type { TlsFacts, TlsParameters } from "./tls-settings.ts";
 
@@ -97,6 +98,13 @@ export interface Stream {
   markAppReset?(): void;
   /** On a dialled MuxStream: the peer has made that report. The stream is then retiring. */
   readonly isAppReset?: boolean;
+  /** On a dialled MuxStream: requests the peer's phases of the next request, and clears `timing`. */
+  requestTiming?(): void;
+  /** On an accepted MuxStream: true from that request until reportTiming(). */
+  readonly wantsTiming?: boolean;
+  reportTiming?(durations: PhaseDurations): void;
+  /** On a dialled MuxStream: the peer's report, which precedes the response's head. */
+  readonly timing?: PhaseDurations | undefined;
   /**
    * On a stream dialled to an agent: sets `awaitsPong` until the peer's owner has read all bytes
    * written so far and is not paused. onWritable follows then.

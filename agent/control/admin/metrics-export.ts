@@ -10,6 +10,7 @@ import type { IdleSeries } from "../../observe/metrics/idle-series.ts";
 import { MetricRules } from "../../observe/metrics/metric-rules.ts";
 import { type Family, prometheusPieces, type TableView } from "../../observe/metrics/prometheus.ts";
 import {
+  isBreakdown,
   isOverflow,
   isTagged,
   SERIES_TABLE_DEFAULTS,
@@ -198,7 +199,11 @@ export class MetricsExport {
 
   /** Starts the sweeps of idle series when needed, and logs the first overflow. */
   onSeries({ name, labels, index }: SeriesAnnouncement): void {
-    if ((index >= SWEEP_FROM_CELLS || isTagged(labels)) && this.#sweep === undefined)
+    const isBreakdownFull = isBreakdown(name) && labels["name"] === undefined;
+    if (
+      (index >= SWEEP_FROM_CELLS || isBreakdownFull || isTagged(labels)) &&
+      this.#sweep === undefined
+    )
       this.#sweepAfter(0);
     if (this.#hasOverflowed || !isOverflow(labels)) return;
     this.#hasOverflowed = true;

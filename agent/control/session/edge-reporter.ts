@@ -44,8 +44,8 @@ export class EdgeReporter {
     const nowMs = this.#deps.clock.nowMs();
     const overMs = Math.round(nowMs - this.#sampledAtMs);
     this.#sampledAtMs = nowMs;
-    const { edges, omitted } = this.#summary.take(this.#deps.series());
+    const { edges, breakdown, omitted } = this.#summary.take(this.#deps.series());
     if (edges.length === 0 && omitted === 0) return;
-    this.#deps.report({ type: "edges", format: EDGES_FORMAT, overMs, edges, omitted });
+    this.#deps.report({ type: "edges", format: EDGES_FORMAT, overMs, edges, breakdown, omitted });
   }
 }

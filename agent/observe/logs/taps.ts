@@ -13,6 +13,7 @@ import {
   recordedCall,
   withoutQuery,
 } from "../../base/format/logged-call.ts";
+import { PHASES, phaseField } from "../../base/format/phases.ts";
 import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 
 export interface ThreadCalls {
@@ -144,6 +145,7 @@ const TAPPED = [
   ...["start_time", "protocol", "method", "authority", "response_code", "grpc_status"],
   ...["response_flags", "duration", "downstream_peer_identity", "downstream_remote_address"],
   ...["upstream_host", "request_id", "trace_id", "decision_id"],
+  ...PHASES.map(phaseField),
 ];
 
 /** Formats a call for a tap. Omits the query string, which may contain secrets. */

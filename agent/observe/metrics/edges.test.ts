@@ -152,7 +152,7 @@ describe("edges", () => {
     expect(edges).toHaveLength(EDGES_PER_REPORT_MAX);
     expect(edges.every(({ opened }) => opened === 2)).toBe(true);
     expect(omitted).toBe(3);
-    expect(summary.take([view])).toEqual({ edges: [], omitted: 0 });
+    expect(summary.take([view])).toEqual({ edges: [], breakdown: [], omitted: 0 });
   });
 
   test("requests in the table's overflow series belong to no edge and are counted", () => {

@@ -1,33 +1,34 @@
 // Derives the edges of the service graph from the existing counters. The main thread reads the
 // tables of all threads and reports their growth since the last read, per edge. This adds no work
 // to the data path. The number of edges is bounded by the number of series.
+import { OTHER } from "../../api/session/breakdown.ts";
 import {
-  EDGES_PER_REPORT_MAX,
+  BREAKDOWN_NAME_CHARS_MAX,
+  type BreakdownSample,
+  DIMENSIONS,
   type EdgeEnd,
   type EdgeSample,
-  FAILURES_PER_EDGE_MAX,
-  type FailedResponse,
   GRPC_AS_HTTP,
-  HISTOGRAM_BOUNDS,
   UNKNOWN,
 } from "../../api/session/edges.ts";
+import { NORMAL_END_FLAGS } from "./breakdown.ts";
 import type { TableView } from "./prometheus.ts";
 import {
   cellsOf,
+  isBreakdown,
   isOverflow,
   isTagged,
   type SeriesAnnouncement,
   type SeriesLabels,
 } from "./series.ts";
+import { CounterSet, TrafficCounters } from "./traffic-counters.ts";
 
 export interface EdgeReport {
   readonly edges: readonly EdgeSample[];
+  readonly breakdown: readonly BreakdownSample[];
   /** Requests and connections that belong to no listed edge. */
   readonly omitted: number;
 }
-
-/** Response flags that are not failures: a normal close, and a close by the downstream. */
-const NORMAL_END_FLAGS = ["-", "DC"];
 
 /** Adds one series to its edge. `grown` holds the delta of each cell. */
 type Adder = (edge: TrafficCounters, grown: Float64Array) => void;
@@ -35,7 +36,8 @@ type Adder = (edge: TrafficCounters, grown: Float64Array) => void;
 interface TrackedSeries {
   readonly index: number;
   readonly seen: Float64Array;
-  readonly edge: TrafficCounters;
+  /** Its edge, its row of the breakdown, or both. */
+  readonly targets: readonly TrafficCounters[];
   readonly add: Adder;
 }
 
@@ -48,9 +50,10 @@ interface TrackedTable {
 
 export class EdgeSummary {
   readonly #tables = new Map<SharedArrayBuffer, TrackedTable>();
-  readonly #edges = new Map<string, TrafficCounters>();
+  readonly #edges = new CounterSet<EdgeFacts>();
+  readonly #breakdown = new CounterSet<RowFacts>();
   /** Collects the growth of series that have no edge (see overflow in series.ts). */
-  readonly #unattributed = new TrafficCounters(undefined);
+  readonly #unattributed = new TrafficCounters();
 
   /**
    * Returns the growth since the last call, busiest edges first. A new table contributes its total
@@ -61,16 +64,12 @@ export class EdgeSummary {
     for (const table of tables) this.#read(table);
     const current = new Set(tables.map(({ memory }) => memory));
     for (const memory of this.#tables.keys()) if (!current.has(memory)) this.#tables.delete(memory);
-    const busy = [...this.#edges.values()].filter((edge) => edge.isBusy);
-    busy.sort((a, b) => b.weight - a.weight);
-    const reported = busy.slice(0, EDGES_PER_REPORT_MAX);
-    const edges = reported.flatMap((edge) => edge.sample() ?? []);
-    const left = busy.slice(EDGES_PER_REPORT_MAX);
-    const omitted = left.reduce((sum, edge) => sum + edge.weight, this.#unattributed.weight);
-    for (const edge of busy) edge.clear();
+    const { samples: edges, omitted: left } = this.#edges.take();
+    const breakdown = this.#breakdown.take().samples;
+    const omitted = left + this.#unattributed.weight;
     this.#unattributed.clear();
     if (hasNewLists) this.#forgetUnusedEdges();
-    return { edges, omitted };
+    return { edges, breakdown, omitted };
   }
 
   #read({ memory, series }: TableView): void {
@@ -90,32 +89,21 @@ export class EdgeSummary {
 
   #track({ name, labels, index, buckets }: SeriesAnnouncement): TrackedSeries | undefined {
     const add = isTagged(labels) ? undefined : adderOf(name, labels);
-    return (
-      add && {
-        index,
-        seen: new Float64Array(cellsOf({ buckets })),
-        edge: this.#edgeOf(labels),
-        add,
-      }
-    );
+    if (add === undefined) return undefined;
+    const row = rowOf(labels);
+    const targets = row === undefined ? [] : [this.#breakdown.of(row)];
+    if (!isBreakdown(name)) {
+      const edge = factsOf(labels);
+      targets.push(edge === undefined ? this.#unattributed : this.#edges.of(edge));
+    }
+    return { index, seen: new Float64Array(cellsOf({ buckets })), targets, add };
   }
 
   #forgetUnusedEdges(): void {
-    const used = new Set<TrafficCounters>();
-    for (const { series } of this.#tables.values())
-      for (const { edge } of series.values()) used.add(edge);
-    for (const [key, edge] of this.#edges) if (!used.has(edge)) this.#edges.delete(key);
-  }
-
-  #edgeOf(labels: SeriesLabels): TrafficCounters {
-    const facts = factsOf(labels);
-    if (facts === undefined) return this.#unattributed;
-    const key = JSON.stringify(facts);
-    const known = this.#edges.get(key);
-    if (known !== undefined) return known;
-    const made = new TrafficCounters(facts);
-    this.#edges.set(key, made);
-    return made;
+    const series = this.#tables.values().flatMap((table) => table.series.values());
+    const used = new Set(series.flatMap(({ targets }) => targets));
+    this.#edges.retain(used);
+    this.#breakdown.retain(used);
   }
 }
 
@@ -123,7 +111,7 @@ export class EdgeSummary {
  * Threads write concurrently, so each cell is read exactly once. No count is then lost or reported
  * twice.
  */
-function grow({ index, seen, edge, add }: TrackedSeries, cells: Float64Array): void {
+function grow({ index, seen, targets, add }: TrackedSeries, cells: Float64Array): void {
   let grown: Float64Array | undefined;
   for (let i = 0; i < seen.length; i++) {
     const now = cells[index + i] as number;
@@ -133,7 +121,7 @@ function grow({ index, seen, edge, add }: TrackedSeries, cells: Float64Array): v
     grown[i] = now - before;
     seen[i] = now;
   }
-  if (grown !== undefined) add(edge, grown);
+  if (grown !== undefined) for (const target of targets) add(target, grown);
 }
 
 type EdgeFacts = Pick<
@@ -155,6 +143,31 @@ function factsOf(labels: SeriesLabels): EdgeFacts | undefined {
   };
 }
 
+type RowFacts = Pick<BreakdownSample, "service" | "by" | "name">;
+
+/** A standard series counts for its version. The destination counts only clients without an agent. */
+function rowOf(labels: SeriesLabels): RowFacts | undefined {
+  const { reporter, source_principal: client, destination_service: service = UNKNOWN } = labels;
+  if (service === UNKNOWN || (reporter !== "source" && client !== UNKNOWN)) return undefined;
+  const by = DIMENSIONS.find((one) => one === labels["by"]) ?? "version";
+  const name = labels[by === "version" ? "destination_version" : "name"] || OTHER;
+  return { service, by, name: name.slice(0, BREAKDOWN_NAME_CHARS_MAX) };
+}
+
+/** These series have outcomes instead of statuses, so one status stands for each outcome. */
+function breakdownAdder({ outcome }: SeriesLabels): Adder {
+  if (outcome === "opened" || outcome === "broken")
+    return (row, [count = 0]) => {
+      row[outcome] += count;
+    };
+  const status = outcome === "failed" ? 500 : outcome === "refused" ? 403 : 200;
+  return (row, grown) => {
+    const requests = grown.subarray(0, -1).reduce((sum, count) => sum + count);
+    row.addResponses(status, "-", requests);
+    row.addLatencies(grown);
+  };
+}
+
 const endOf = (labels: SeriesLabels, side: "source" | "destination"): EdgeEnd => ({
   workload: labels[`${side}_workload`] ?? UNKNOWN,
   namespace: labels[`${side}_workload_namespace`] ?? UNKNOWN,
@@ -163,6 +176,7 @@ const endOf = (labels: SeriesLabels, side: "source" | "destination"): EdgeEnd =>
 
 /** Returns undefined for a metric that does not contribute to edges. */
 function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
+  if (isBreakdown(name)) return breakdownAdder(labels);
   switch (name) {
     case "istio_requests_total": {
       const grpc = GRPC_AS_HTTP[labels["grpc_response_status"] ?? ""];
@@ -198,83 +212,5 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
       };
     default:
       return undefined;
-  }
-}
-
-/** The growth of one edge since the last clear(). */
-class TrafficCounters {
-  readonly #facts: EdgeFacts | undefined;
-  readonly #latencies = new Float64Array(HISTOGRAM_BOUNDS.length + 1);
-  readonly #failedResponses = new Map<string, FailedResponse>();
-  #requests = 0;
-  #failed = 0;
-  opened = 0;
-  broken = 0;
-  sentBytes = 0;
-  receivedBytes = 0;
-
-  constructor(facts: EdgeFacts | undefined) {
-    this.#facts = facts;
-  }
-
-  /** Requests and connections. */
-  get weight(): number {
-    return this.#requests + this.opened + this.broken;
-  }
-  get isBusy(): boolean {
-    return this.weight > 0 || this.sentBytes > 0 || this.receivedBytes > 0;
-  }
-
-  addResponses(status: number, flags: string, count: number): void {
-    this.#requests += count;
-    const hasNoResponse = status === 0 && !NORMAL_END_FLAGS.includes(flags);
-    if (status >= 500 || hasNoResponse) this.#failed += count;
-    if (status >= 400 || status === 0) this.#addFailedResponse(status, flags, count);
-  }
-
-  /** Reports denied connections as 403, because connections have no status code of their own. */
-  denied(count: number): void {
-    this.opened += count;
-    this.#addFailedResponse(403, "-", count);
-  }
-
-  #addFailedResponse(status: number, flags: string, count: number): void {
-    const key = `${status} ${flags}`;
-    const before = this.#failedResponses.get(key)?.count ?? 0;
-    this.#failedResponses.set(key, { status, flags, count: before + count });
-  }
-
-  addLatencies(grown: Float64Array): void {
-    const latencies = this.#latencies;
-    for (let i = 0; i < latencies.length; i++) {
-      latencies[i] = (latencies[i] as number) + (grown[i] as number);
-    }
-  }
-
-  sample(): EdgeSample | undefined {
-    if (this.#facts === undefined) return undefined;
-    const { opened, broken, sentBytes, receivedBytes } = this;
-    const latencies: [number, number][] = [];
-    for (const [bucket, count] of this.#latencies.entries()) {
-      if (count > 0) latencies.push([bucket, count]);
-    }
-    const failedResponses = [...this.#failedResponses.values()]
-      .sort((a, b) => b.count - a.count)
-      .slice(0, FAILURES_PER_EDGE_MAX);
-    const requests = this.#requests;
-    const failed = this.#failed;
-    const counts = { requests, failed, failedResponses, latencies, opened, broken };
-    return { ...this.#facts, ...counts, sentBytes, receivedBytes };
-  }
-
-  clear(): void {
-    this.#requests = 0;
-    this.#failed = 0;
-    this.#latencies.fill(0);
-    this.#failedResponses.clear();
-    this.opened = 0;
-    this.broken = 0;
-    this.sentBytes = 0;
-    this.receivedBytes = 0;
   }
 }

@@ -1,6 +1,12 @@
 // Sums the series tables of all threads and renders them as Prometheus text (exposition format
 // 0.0.4). A scrape sees one agent, regardless of its thread count.
-import type { DroppedSeries, SeriesAnnouncement, SeriesLabels, SeriesType } from "./series.ts";
+import {
+  type DroppedSeries,
+  isBreakdown,
+  type SeriesAnnouncement,
+  type SeriesLabels,
+  type SeriesType,
+} from "./series.ts";
 
 export const PROMETHEUS_TEXT = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -40,6 +46,7 @@ export class FamilySums {
   add({ memory, series }: TableView, relabel?: Relabel): void {
     const from = new Float64Array(memory);
     for (const one of series) {
+      if (isBreakdown(one.name)) continue;
       const labels = relabel === undefined ? one.labels : relabel(one);
       if (labels === undefined) continue;
       const family = this.#families.get(one.name) ?? { type: one.type, samples: new Map() };

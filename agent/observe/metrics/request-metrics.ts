@@ -2,8 +2,10 @@
 // and labels, so that dashboards and Kiali work unchanged. A family holds the labels known before a
 // request ends (source and destination). Each outcome has a set of series, and a repeated outcome
 // is found without building a string.
+
 import { HISTOGRAM_BOUNDS as BUCKETS } from "../../api/session/edges.ts";
 import type { LoggedCall } from "../../base/format/logged-call.ts";
+import { type Breakdown, NORMAL_END_FLAGS } from "./breakdown.ts";
 import type { SeriesLabels } from "./series.ts";
 
 interface Counter {
@@ -137,6 +139,8 @@ const OUTCOMES_MAX = 64;
 
 export class RequestFamily {
   readonly traffic: Traffic;
+  /** Set for outbound requests to a service. */
+  readonly breakdown: Breakdown | undefined;
   readonly #table: FamilyTable;
   readonly #labels: SeriesLabels;
   readonly #known: RequestSeries[] = [];
@@ -145,7 +149,8 @@ export class RequestFamily {
   #requestMessages: Counter | undefined;
   #responseMessages: Counter | undefined;
 
-  constructor(table: FamilyTable, traffic: Traffic) {
+  constructor(table: FamilyTable, traffic: Traffic, breakdown?: Breakdown) {
+    this.breakdown = breakdown;
     this.traffic = traffic;
     this.#table = table;
     this.#labels = trafficLabels(traffic);
@@ -206,12 +211,14 @@ export class ConnectionFamily {
   readonly traffic: Traffic;
   readonly #table: FamilyTable;
   readonly #labels: SeriesLabels;
+  readonly #breakdown: Breakdown | undefined;
   readonly #opened: Counter;
   readonly #sent: Counter;
   readonly #received: Counter;
   readonly #closed = new Map<string, Counter>();
 
-  constructor(table: FamilyTable, traffic: Traffic) {
+  constructor(table: FamilyTable, traffic: Traffic, breakdown?: Breakdown) {
+    this.#breakdown = breakdown;
     this.traffic = traffic;
     this.#table = table;
     this.#labels = { ...trafficLabels(traffic), request_protocol: "tcp" };
@@ -223,6 +230,7 @@ export class ConnectionFamily {
 
   opened(): void {
     this.#opened.add();
+    this.#breakdown?.countConnection("opened");
   }
 
   /** Counts a connection that policy denied before it was opened. */
@@ -245,5 +253,6 @@ export class ConnectionFamily {
       this.#closed.set(flags, counter);
     }
     counter.add();
+    if (!NORMAL_END_FLAGS.includes(flags)) this.#breakdown?.countConnection("broken");
   }
 }

@@ -58,6 +58,7 @@ export class SeriesTable {
   readonly #announce: (series: SeriesAnnouncement) => void;
   /** The number of series with TAGS_LABEL, by namespace. The key "" has their sum. */
   readonly #tagged = new Map<string, number>();
+  #breakdownSeries = 0;
   #used = 0;
 
   constructor(config: SeriesTableConfig, announce: (series: SeriesAnnouncement) => void) {
@@ -113,6 +114,7 @@ export class SeriesTable {
       this.#byIndex.delete(index);
       this.#byKey.delete(allocation.key);
       this.#countTagged(allocation.series.labels, -1);
+      if (isBreakdown(allocation.series.name)) this.#breakdownSeries--;
       const freed = this.#freed.get(size) ?? [];
       this.#freed.set(size, freed);
       freed.push(index);
@@ -133,10 +135,14 @@ export class SeriesTable {
       const { [TAGS_LABEL]: _, ...withoutTags } = labels;
       return this.#register(name, type, withoutTags, buckets);
     }
+    if (isBreakdown(name) && "name" in labels && this.#breakdownSeries >= BREAKDOWN_SERIES_MAX) {
+      const { name: _, ...withoutName } = labels;
+      return this.#register(name, type, withoutName, buckets);
+    }
     const isLastResort = isOverflow(labels) && labels["reporter"] === undefined;
     const limit = this.#limitFor(labels, isLastResort);
     const found = this.#allocate(cellsOf({ buckets }), limit);
-    if (found === undefined && !isLastResort)
+    if (found === undefined && !isLastResort && !isBreakdown(name))
       return this.#register(name, type, overflowOf(labels), buckets);
     const index = found ?? this.#cells.length; // past the end: typed arrays ignore such writes
     const allocation = { index, key, series: { index, name, type, labels, buckets } };
@@ -144,6 +150,7 @@ export class SeriesTable {
     this.#byKey.set(key, allocation);
     this.#byIndex.set(index, allocation);
     this.#countTagged(labels, 1);
+    if (isBreakdown(name)) this.#breakdownSeries++;
     this.#announce(allocation.series);
     return allocation;
   }
@@ -195,6 +202,12 @@ export const TAGS_LABEL = "__tags";
 /** Clients choose the values, so a namespace must not fill the table with them. */
 export const NAMESPACE_TAGGED_SERIES_MAX = 2_048;
 const TAGGED_SERIES_MAX = 6_144;
+
+/** The prefix of the series of breakdown.ts. */
+export const BREAKDOWN_SERIES = "breakdown";
+/** 8 % of a table. Further series lose their `name` label. */
+export const BREAKDOWN_SERIES_MAX = 1_024;
+export const isBreakdown = (name: string): boolean => name.startsWith(BREAKDOWN_SERIES);
 
 export const isTagged = (labels: SeriesLabels): boolean => labels[PROVIDER_LABEL] !== undefined;
 const namespaceOf = (labels: SeriesLabels): string =>

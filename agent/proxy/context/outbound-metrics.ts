@@ -1,5 +1,6 @@
 // Metrics for requests that this host forwards, for a program or as a gateway. There is one family
 // per endpoint, and one for requests that reached no endpoint.
+import { Breakdown } from "../../observe/metrics/breakdown.ts";
 import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
 import {
   type Party,
@@ -38,12 +39,15 @@ export class OutboundFamilies {
   }
 
   #make(target: Target | undefined, service: Traffic["service"] | undefined): RequestFamily {
-    return new RequestFamily(this.#proxy.deps.metrics, {
+    const { metrics } = this.#proxy.deps;
+    const traffic: Traffic = {
       reporter: "source",
       source: this.#source,
       destination: target === undefined ? UNKNOWN_PARTY : endpointParty(target),
       service: service ?? PASSTHROUGH_SERVICE,
       security: target === undefined ? "unknown" : target.endpoint.mesh ? "mutual_tls" : "none",
-    });
+    };
+    const breakdown = service && new Breakdown(metrics, service.host, target?.endpoint.id);
+    return new RequestFamily(metrics, traffic, breakdown);
   }
 }

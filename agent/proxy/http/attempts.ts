@@ -7,6 +7,7 @@
 //
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
+
 import type { LogFields } from "../../base/log.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
@@ -28,6 +29,7 @@ import { type Client, pinToClient } from "./ntlm-pinning.ts";
 import { LIMITED_FIELD } from "./request/denial.ts";
 import type { GrpcCall } from "./request/grpc-call.ts";
 import { lineOfBytes, type RequestLine } from "./request/request-line.ts";
+import type { RequestTiming } from "./request/request-timing.ts";
 import type { ForwardPlan } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
 import { Retries } from "./retries.ts";
@@ -64,7 +66,10 @@ interface AttemptedRequest extends UpstreamListener {
   readonly grpc: GrpcCall;
   readonly isRequestSent: boolean;
   readonly requestBytes: number;
+  readonly timing: RequestTiming | undefined;
   isLogin: boolean;
+  /** Called when an attempt has failed, and the next one follows in `waitMs`. */
+  onRetry(waitMs: number): void;
   /** Called when the upstream can accept more of the request. */
   resumeRequest(): void;
   /** Re-arms the timer, because a deadline may have moved earlier. */
@@ -213,6 +218,7 @@ export class Attempts implements Waiter {
     const cluster = plan?.cluster;
     if (plan === undefined || cluster === undefined) return;
     this.#stepDueMs = NEVER;
+    this.#exchange.timing?.onAttempt();
     const { pinnedUpstreams: loggedIn } = this.#context;
     const own = this.#wantsNewConnection
       ? undefined
@@ -244,6 +250,7 @@ export class Attempts implements Waiter {
     if (idle !== undefined) this.#reuse(idle);
     else if (cluster.claimConnection()) {
       this.#state = "connecting";
+      this.#exchange.timing?.enter("connect");
       this.#stepDueMs = this.#context.nowMs() + cluster.view.limits.connectTimeoutMs;
       this.#use(
         cluster.dial(target, this.#exchange.connection.preambleFor(cluster.view.greetings)),
@@ -270,6 +277,7 @@ export class Attempts implements Waiter {
 
   #reuse(idle: HttpUpstream): void {
     this.#use(idle);
+    this.#exchange.timing?.onConnected(idle.stream);
     this.#state = "sent";
     if (this.#sendBuffer.unsentBytes > 0) this.writable();
   }
@@ -292,6 +300,7 @@ export class Attempts implements Waiter {
   // ---- upstream events
 
   connected(): void {
+    this.#exchange.timing?.onConnected(this.#upstream?.stream);
     this.#noteLocalEnd();
     this.#state = "sent";
     this.#stepDueMs = NEVER;
@@ -359,6 +368,7 @@ export class Attempts implements Waiter {
 
   /** Resends at once, on a new connection. */
   #resend(): void {
+    this.#exchange.timing?.onRetry();
     this.drop();
     this.#wantsNewConnection = true;
     this.#sendBuffer.rewind();
@@ -412,6 +422,8 @@ export class Attempts implements Waiter {
     this.reportLoss();
     this.drop();
     this.#sendBuffer.rewind();
+    this.#exchange.onRetry(0);
+    this.#exchange.timing?.onAttempt();
     this.#attemptAt(plan, plan.cluster, next);
     this.#exchange.armNext();
     return true;
@@ -476,6 +488,7 @@ export class Attempts implements Waiter {
     if (this.#context.deps.log.isDebug) this.#debug("retrying a request", { waitMs });
     this.#tryDueMs = NEVER;
     this.#sendBuffer.rewind();
+    this.#exchange.onRetry(waitMs);
     this.#state = "backing_off";
     this.#stepDueMs = this.#context.nowMs() + waitMs;
     this.#exchange.armNext();

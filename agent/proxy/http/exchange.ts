@@ -3,6 +3,7 @@
 // arrives in pieces.
 //
 //   over -> delayed? -> trying (attempts.ts) -> responding -> over
+
 import { assert } from "../../base/assert.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
@@ -23,6 +24,7 @@ import { GrpcCall } from "./request/grpc-call.ts";
 import { type StoredView, storedView } from "./request/head-view.ts";
 import { Permit } from "./request/permit.ts";
 import { lineOfBytes, lineOfHead, type RequestLine } from "./request/request-line.ts";
+import { RequestTiming } from "./request/request-timing.ts";
 import type { RequestTrace } from "./request/request-trace.ts";
 import {
   delayOf,
@@ -63,6 +65,7 @@ export interface Downstream extends Requester, ResponseSink {
   ): void;
   record(exchange: Exchange): void;
   recordMessages(exchange: Exchange): void;
+  recordRetry(exchange: Exchange): void;
   /** Called when the exchange's timer fires. */
   requestDue(): void;
   /**
@@ -101,6 +104,8 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   line: RequestLine | undefined;
   /** Undefined if the request is not traced, or has ended. */
   trace: RequestTrace | undefined;
+  /** Undefined unless an access log, a tap or the client's agent needs the request's phases. */
+  timing: RequestTiming | undefined;
   /** The `entry` object, reused for the next request. */
   #spareEntry: RequestEntry | undefined;
   /** A copy of the request, if it is an upgrade. */
@@ -110,6 +115,8 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   /** True for an NTLM or Negotiate login, which pins the upstream connection to this client. */
   isLogin = false;
   startMs = 0;
+  /** Later than `startMs` after a retry or an injected delay. */
+  attemptStartMs = 0;
   requestBytes = 0;
   responseBytes = 0;
   status = 0;
@@ -155,6 +162,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     this.paused = undefined;
     this.entry = undefined;
     this.line = undefined;
+    this.timing = undefined;
     this.trace = undefined;
     this.upgrade = undefined;
     this.attempts.target = undefined;
@@ -193,6 +201,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   reset(nowMs: number): void {
     this.#headDueMs = NEVER;
     this.startMs = nowMs;
+    this.attemptStartMs = nowMs;
     this.requestBytes = 0;
     this.responseBytes = 0;
     this.status = 0;
@@ -217,6 +226,8 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       this.entry = this.#spareEntry;
       this.entry.begin(head);
     }
+    if (this.entry !== undefined || this.connection.from.wantsTiming === true)
+      this.timing ??= new RequestTiming(this.#context.deps.clock, this.startMs);
     this.response.begin(head);
     this.requestBody.begin(head);
     this.grpc.begin(head, this.requestBody, takesWeb);
@@ -240,6 +251,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     this.flags = reply.flag;
     this.details = reply.details;
     this.decision = reply.decision;
+    this.timing?.onResponse();
     this.#sendReply(reply);
     this.connection.record(this);
     this.connection.responseDone();
@@ -294,6 +306,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       this.state = "delayed";
       this.flags = "DI";
       this.#totalDueMs = this.startMs + delayMs;
+      this.attemptStartMs = this.#totalDueMs;
     } else this.#try(plan);
     // The exchange may have finished by now, and may even be back in the pool.
     if (this.plan !== plan || this.state === "over" || this.state === "responding") return;
@@ -315,6 +328,12 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     if (plan.share !== undefined)
       this.#permit.take(plan.share, this.connection.isRequestDone, this.#context.nowMs());
     this.attempts.attempt();
+  }
+
+  onRetry(waitMs: number): void {
+    this.timing?.onRetry();
+    this.connection.recordRetry(this);
+    this.attemptStartMs = this.#context.nowMs() + waitMs;
   }
 
   /** Forwards further body bytes, which requestBody has already scanned. */
@@ -411,6 +430,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       return false;
     }
     if (this.attempts.retryOnStatus(head.status, isReusable)) return false;
+    this.timing?.onResponse();
     if (this.entry !== undefined) {
       this.entry.responseStartMs = this.#context.nowMs();
       if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
@@ -532,6 +552,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       this.onInvalidResponse();
       return;
     }
+    this.timing?.onResponse();
     this.status = 101;
     this.state = "responding";
     const head = this.#context.responseHead;
@@ -541,6 +562,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       this.interrupt(fields);
       return;
     }
+    this.timing?.reportTo(this.connection.from);
     this.attempts.handOver();
     const stream = upstream.detach();
     this.#finish();
@@ -691,6 +713,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   }
 
   #completeWith(given: LocalReply): void {
+    this.timing?.onResponse();
     const reply = this.plan?.filterReply?.(given) ?? given;
     const { filter } = this;
     if (filter?.onLocalReply(this, this.grpc.asGrpc(reply)) === true) {

@@ -27,7 +27,7 @@ import type { HttpContext } from "./http-context.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
 import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
 import { localReply } from "./request/traffic-plan.ts";
-import { countMessages, endRequest } from "./request-end.ts";
+import { countMessages, countRetry, endRequest } from "./request-end.ts";
 import { QueuedRouting } from "./routing-queue.ts";
 import { openTunnel, type Upgrade } from "./tunnel.ts";
 
@@ -186,6 +186,7 @@ export class HttpConnection
     this.#state = body.isDone ? "responding" : "body";
     const { start, droppedCount } = head; // a filter may move the head
     this.context.streamFilter = exchange.filter;
+    this.context.timing = exchange.timing;
     const decision = this.#decisionFor(head, exchange);
     exchange.filter = this.context.streamFilter;
     exchange.entry?.update(head, bytes, droppedCount);
@@ -250,6 +251,8 @@ export class HttpConnection
       () => this.runProtected(() => this.#decide(request)),
     );
     request.add(received, 0, received.length);
+    request.timing = exchange.timing;
+    request.timing?.enter(decision.phase ?? "queue");
     request.filter = exchange.filter;
     exchange.filter = undefined;
     this.#requests--;
@@ -268,6 +271,8 @@ export class HttpConnection
     this.#state = "head";
     const exchange = this.#borrow();
     exchange.paused = request;
+    exchange.timing = request.timing;
+    exchange.timing?.enter("queue");
     exchange.filter = request.filter;
     request.filter = undefined;
     this.#continue();
@@ -286,6 +291,7 @@ export class HttpConnection
     readRequestHead(requestHead, bytes, 0, end, this.context.headLimitsOf(this.#stream));
     const exchange = this.#borrow();
     exchange.reset(request.startMs);
+    exchange.timing = request.timing;
     exchange.begin(requestHead, false);
     exchange.abandon(true);
   }
@@ -365,6 +371,7 @@ export class HttpConnection
     if (this.#state === "closed" || exchange === undefined) return;
     this.#activeMs = this.context.nowMs();
     exchange.trace?.responding();
+    exchange.timing?.reportTo(this.#stream);
     if (!exchange.response.send(this.#stream, bytes, start, end)) exchange.pauseResponse();
   }
 
@@ -419,6 +426,10 @@ export class HttpConnection
 
   recordMessages(exchange: Exchange): void {
     countMessages(this.#handler, exchange, this.#stream, this.context);
+  }
+
+  recordRetry(exchange: Exchange): void {
+    countRetry(this.#handler, exchange, this.context);
   }
 
   becomeTunnel(

@@ -2,10 +2,12 @@
 // The agent stops reading from the client and stores a copy of the request's bytes here. When the
 // result arrives or times out, the connection parses the request again and decides it under the
 // current snapshot.
+
 import { bytesOf } from "../../base/bytes.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { ByteBuffer } from "../buffers/byte-buffer.ts";
+import type { RequestTiming } from "./request/request-timing.ts";
 import type { RequestContext } from "./request-context.ts";
 import type { StreamFilter } from "./stream-filter.ts";
 
@@ -22,6 +24,8 @@ export interface Pause {
    * the whole capacity for paused requests.
    */
   readonly namespace?: string | undefined;
+  /** The phase that the wait counts in. Default: `queue`. */
+  readonly phase?: "plugins";
   /** Timeout, after which the request resumes without the result. */
   readonly withinMs: number;
   /** Starts the asynchronous operation. `resume` is called once, when the result is available. */
@@ -48,6 +52,7 @@ export class PausedRequest extends ByteBuffer implements Due {
   takesBody = false;
   /** Closed with the pause, unless an exchange has taken it back. */
   filter: StreamFilter | undefined;
+  timing: RequestTiming | undefined;
   readonly #context: RequestContext;
   readonly #caller: string;
   readonly #namespace: string | undefined;

@@ -1,4 +1,5 @@
 // State shared by all requests of a thread, in addition to the ThreadContext.
+
 import { DynamicQuota } from "../../base/dynamic-quota.ts";
 import { RequestIds } from "../../observe/logs/request-id.ts";
 import type { PathNormalization } from "../../protocol/http1/normalize.ts";
@@ -8,6 +9,7 @@ import { ThreadContext } from "../connection/thread-context.ts";
 import { PinnedUpstreams } from "./ntlm-pinning.ts";
 import { HeadSender } from "./request/head-sender.ts";
 import { HeadView } from "./request/head-view.ts";
+import type { RequestTiming } from "./request/request-timing.ts";
 import type { RequestTracer, TraceGate } from "./request/request-trace.ts";
 import type { StreamFilter } from "./stream-filter.ts";
 
@@ -19,6 +21,8 @@ export class RequestContext extends ThreadContext {
   readonly headView: HeadView;
   /** The filter of the current request, while the filter chain runs. An HttpFilter can set it. */
   streamFilter: StreamFilter | undefined;
+  /** The timing of that request, if it has one. */
+  timing: RequestTiming | undefined;
   readonly requestIds: RequestIds;
   readonly pinnedUpstreams = new PinnedUpstreams();
   /** From the current snapshot. */

@@ -1,6 +1,8 @@
 // Records every finished request, inbound and outbound. Only this file reports requests to metrics,
 // traces, the access log and the flight recorder.
+
 import type { Stream } from "../../base/net/net.ts";
+import { outcomeOf } from "../../observe/metrics/breakdown.ts";
 import type { Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
@@ -29,16 +31,35 @@ export function endRequest(
     exchange.responseBytes,
     exchange.grpc.label,
   );
+  const { breakdown } = family;
+  if (breakdown !== undefined) {
+    const outcome = outcomeOf(exchange.status, exchange.flags, exchange.grpc.label);
+    breakdown.countRoute(exchange.plan?.name, outcome, nowMs - exchange.startMs);
+    // A request that ends during a backoff has no attempt left to count.
+    if (nowMs >= exchange.attemptStartMs)
+      breakdown.countAttempt(outcome, nowMs - exchange.attemptStartMs);
+  }
   const prefix = exchange.plan?.statPrefix;
   if (prefix !== undefined) {
     const labels = { stat_prefix: prefix, response_code: `${exchange.status}` };
     metrics.counter("ironmesh_route_requests_total", labels).add();
   }
   if (!isLogged) return;
+  exchange.timing?.update(nowMs);
   const durationMs = nowMs - exchange.startMs;
   const call = new EndedCall(exchange, downstream, handler, family.traffic, durationMs, clock);
   accessLog.tags?.request(family.traffic, call, exchange.requestBytes, exchange.responseBytes);
   accessLog.ended(call);
+}
+
+/** Counts a failed attempt for its endpoint, which the retry would otherwise hide. */
+export function countRetry(
+  handler: RequestHandler,
+  exchange: Exchange,
+  context: HttpContext,
+): void {
+  const durationMs = context.nowMs() - exchange.attemptStartMs;
+  handler.familyOf(exchange)?.breakdown?.countAttempt("failed", durationMs);
 }
 
 /** Counts the gRPC messages that have passed since the last call. */

@@ -3,6 +3,7 @@
 //
 // Outlier detection counts whether the app was reached. Behind another agent, only the app's first
 // byte or its FIN proves that (ADR 99).
+
 import { type LoggedCall, recordedCall } from "../../base/format/logged-call.ts";
 import { isVirtual } from "../../base/net/ip-text.ts";
 import {
@@ -11,6 +12,7 @@ import {
   type Stream,
   UNPROCESSED,
 } from "../../base/net/net.ts";
+import { Breakdown } from "../../observe/metrics/breakdown.ts";
 import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
 import {
   type ConnectionCounters,
@@ -497,17 +499,21 @@ class OutboundTcp implements RelayHooks {
   }
 
   #newFamily(target: Target | undefined): ConnectionFamily {
-    return new ConnectionFamily(this.#proxy.deps.metrics, {
+    const { metrics } = this.#proxy.deps;
+    const { service } = this.#tcpPlan.cluster.view;
+    const traffic: Traffic = {
       reporter: "source",
       source: this.#client.party,
       destination: target === undefined ? UNKNOWN_PARTY : endpointParty(target),
-      service: this.#tcpPlan.cluster.view.service ?? {
+      service: service ?? {
         host: "unknown",
         name: "PassthroughCluster",
         namespace: "unknown",
       },
       security: target === undefined ? "unknown" : target.endpoint.mesh ? "mutual_tls" : "none",
-    });
+    };
+    const breakdown = service && new Breakdown(metrics, service.host, target?.endpoint.id);
+    return new ConnectionFamily(metrics, traffic, breakdown);
   }
 
   ended(relay: Relay): void {

@@ -1,4 +1,6 @@
 // Implements `meshctl stat`: shows request rate, success rate and latency per service.
+import { DIMENSIONS, type GraphView } from "../../../agent/api/session/edges.ts";
+import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -9,10 +11,12 @@ import {
   withServer,
 } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
-import { colours, print } from "../../output/output.ts";
+import { clean, colours, print, tableText } from "../../output/output.ts";
 import {
+  breakdownTable,
   notesOf,
   ofNamespace,
+  slowLines,
   statTable,
   whyRefused,
   windowOption,
@@ -28,22 +32,69 @@ export const addStat: AddCommand = (program, cli) => {
     .command("stat")
     .summary("show each service's request rate, success rate and latency")
     .description(
-      "Shows the traffic that each service received from all clients within the time window.",
+      "Shows the traffic that each service received from all clients within the time window, and the figures of each version if there are several. It names each edge that is much slower than usual, and the deepest slow edge behind it.",
     )
+    .argument("[service]", "show only this service, by version, endpoint and route")
     .addOption(windowOption(60))
     .option("-n, --namespace <name>", "show only this namespace (default: all)")
-    .action((options: StatOptions) => stat(cli, options));
+    .action((service: string | undefined, options: StatOptions) => stat(cli, service, options));
   withServer(withOutput(command));
-  examples(command, "meshctl stat", "meshctl stat -w 15m -n shop", "meshctl stat -o yaml");
+  examples(
+    command,
+    "meshctl stat",
+    "meshctl stat reviews",
+    "meshctl stat -w 15m -n shop",
+    "meshctl stat -o yaml",
+  );
 };
 
-async function stat(cli: CommandContext, options: StatOptions): Promise<void> {
-  const all = await clientOf(cli, options).graph(options.window, "service");
-  const graph = ofNamespace(all, options.namespace);
+async function stat(
+  cli: CommandContext,
+  name: string | undefined,
+  options: StatOptions,
+): Promise<void> {
+  const { terminal } = cli;
+  const client = clientOf(cli, options);
+  const all = await client.graph(options.window, "service");
+  const service = name === undefined ? undefined : findService(all, name, options.namespace);
+  const graph =
+    service === undefined ? ofNamespace(all, options.namespace) : ofService(all, service);
   const { atMs, windowSeconds, nodes, notes } = graph;
-  const paint = await colours(cli.terminal.isColour);
-  const value = { atMs, windowSeconds, nodes, notes };
-  await print(cli.terminal, options.output, value, () => statTable(graph, paint));
-  if (options.output === "table")
-    for (const line of [...whyRefused(graph), ...notesOf(graph)]) cli.terminal.err(line);
+  const { rows, missing } = await client.breakdown(options.window, service);
+  const ids = new Set(nodes.map(({ id }) => id));
+  const breakdown = rows.filter((row) => ids.has(`service/${row.service}`));
+  const slowEdges = graph.edges.filter(({ slow }) => slow !== undefined);
+  const paint = await colours(terminal.isColour);
+  const value = { atMs, windowSeconds, nodes, breakdown, slowEdges, notes };
+  await print(terminal, options.output, value, () => statTable(graph, paint));
+  for (const line of missing) if (!notes.missing?.includes(line)) terminal.err(clean(line));
+  if (options.output !== "table") return;
+  for (const by of DIMENSIONS) {
+    const shown = breakdown.filter(
+      (row) => row.by === by && (service !== undefined || row.share < 1),
+    );
+    if (shown.length > 0)
+      terminal.out(
+        `\n${await tableText(breakdownTable(graph, by, shown, paint), terminal.isColour)}`,
+      );
+  }
+  for (const line of [...slowLines(all, slowEdges), ...whyRefused(graph), ...notesOf(graph)])
+    terminal.err(clean(line));
 }
+
+/** Resolves NAME, NAME.NAMESPACE or a host to a canonical host. */
+function findService({ nodes }: GraphView, name: string, namespace = "default"): string {
+  const host = [`${name}.${namespace}.mesh`, `${name}.mesh`, name].find((one) =>
+    nodes.some(({ id }) => id === `service/${one}`),
+  );
+  if (host !== undefined) return host;
+  throw usage(
+    `no service is named ${JSON.stringify(name)} in the namespace ${namespace}; \`meshctl stat\` lists all services`,
+  );
+}
+
+const ofService = (graph: GraphView, host: string): GraphView => ({
+  ...graph,
+  nodes: graph.nodes.filter(({ id }) => id === `service/${host}`),
+  edges: graph.edges.filter(({ destination }) => destination === `service/${host}`),
+});

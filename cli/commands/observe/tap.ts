@@ -1,9 +1,11 @@
 // Implements `meshctl tap` and `meshctl logs`: streams the calls of one service from all hosts.
 // Calls go to standard output, and notes to standard error.
+
 import { type Command, Option } from "commander";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { TAIL_MAX, TAP_RATE_MAX, type TapKind } from "../../../agent/api/session/taps.ts";
 import type { AccessRecord } from "../../../agent/base/format/logged-call.ts";
+import { PHASES, phaseField } from "../../../agent/base/format/phases.ts";
 import { EXIT_FAILED, usage } from "../../base/failure.ts";
 import {
   type AddCommand,
@@ -42,7 +44,7 @@ export const addTap: AddCommand = (program, cli) => {
     .command("tap")
     .summary("stream a service's requests from all hosts")
     .description(
-      `Prints each request or connection when it ends: time, host, both identities, method, path without query, status and duration. It works without an access log. ${NEEDS}`,
+      `Prints each request or connection when it ends: time, host, both identities, method, path without query, status and duration. The duration is split into queue, connect, plugins, network, app, retry and transfer. The network phase needs --callers or --outbound. It works without an access log. ${NEEDS}`,
     )
     .action((target: string, options: TapOptions) =>
       tap(cli, "tap", target, { ...options, follow: true }),
@@ -205,6 +207,9 @@ function textOf(call: AccessRecord): string {
   })
     .filter(([, name]) => word(name) !== "-")
     .map(([label, name]) => `${label}=${word(name)}`);
+  const phases = PHASES.filter((phase) => call[phaseField(phase)]).map(
+    (phase) => `${phase}=${word(phaseField(phase))}ms`,
+  );
   return [
     ...[
       word("start_time"),
@@ -218,6 +223,7 @@ function textOf(call: AccessRecord): string {
       word("response_code"),
       `${word("duration")}ms`,
       ...extras,
+      ...phases,
     ],
   ].join(" ");
 }

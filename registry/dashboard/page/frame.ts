@@ -225,9 +225,10 @@ function sentenceOf({ nodes, edges }: GraphView): { text: string; health: string
     const [first, ...more] = busy.filter((edge) => edge.health === health);
     if (first === undefined) continue;
     const others = more.length === 0 ? "" : ` and ${more.length} more`;
+    const isSlow = health === "degraded" && [first, ...more].every(({ slow }) => slow);
     const verb = more.length === 0 ? "is" : "are";
     return {
-      text: `${name(first.source)} → ${name(first.destination)}${others} ${verb} ${health}`,
+      text: `${name(first.source)} → ${name(first.destination)}${others} ${verb} ${isSlow ? "slow" : health}`,
       health,
     };
   }

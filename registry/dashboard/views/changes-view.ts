@@ -4,6 +4,7 @@
 import type { LoggedRecord } from "../../../agent/api/operator/audit.ts";
 import type {
   ChangePage,
+  ChangeRow,
   ChangesPage,
   ResourceDiff,
 } from "../../../agent/api/operator/page-views.ts";
@@ -25,6 +26,7 @@ import { type ChangeIndex, changeRow } from "./change-index.ts";
 import { comparableText } from "./resource-text.ts";
 
 const PAGE_CHANGES = 50;
+const CHART_CHANGES_MAX = 200;
 /** Limit on the diffs, and on the other audit lines, listed for one change. */
 const LISTED_MAX = 50;
 /**
@@ -73,6 +75,25 @@ export async function changesPage(
       .map((one) => changeRow(one, has(one.user) ? one.lines : one.lines.filter(has))),
     hasOlder: found.length > PAGE_CHANGES,
   };
+}
+
+/**
+ * The changes that the charts mark, newest first: written resources and the steps of Rollouts since
+ * `fromMs`. Workloads that change without an operator are left out, because autoscaling is frequent.
+ */
+export async function chartChanges(index: ChangeIndex, fromMs: number): Promise<ChangeRow[]> {
+  return (await index.read()).changes
+    .values()
+    .filter(({ atMs }) => atMs >= fromMs)
+    .map((one) => {
+      const isMarked = (line: string): boolean =>
+        line.startsWith("Rollout ") ||
+        (RESOURCE_LINE.test(line) && !(isRoutine(one.auditClass) && line.includes(" Workload")));
+      return changeRow(one, one.lines.filter(isMarked));
+    })
+    .filter(({ lines }) => lines.length > 0)
+    .take(CHART_CHANGES_MAX)
+    .toArray();
 }
 
 /** Undefined: the audit log has no such version. Rejects if the store is unavailable. */

@@ -1,5 +1,5 @@
 // API route for the traffic graph: a time window of the edge history as nodes and edges.
-import { Hono } from "hono";
+import { type Context, Hono } from "hono";
 import {
   EDGE_REPORT_INTERVAL_MS,
   type GraphView,
@@ -46,13 +46,29 @@ export function parseWindow(text: string | undefined): Result<number, string> {
     : err(`window must be whole seconds from ${WINDOW_SECONDS_MIN} to ${WINDOW_SECONDS_MAX}`);
 }
 
+/** Responds with a BreakdownView. The caller has authenticated the operator. */
+export async function serveBreakdown(
+  c: Context,
+  { hub, traffic, clock }: Omit<GraphDeps, "edges">,
+): Promise<Response> {
+  const seconds = parseWindow(c.req.query("window"));
+  if (!seconds.ok) return refuse(c, 400, "invalid_window", seconds.error);
+  const service = c.req.query("service") || undefined;
+  if (service !== undefined && !hub.latest?.facts.services.has(service))
+    return refuse(c, 404, "not_found", "there is no such service any more");
+  const window = windowBefore(clock.wallMs(), seconds.value * 1_000, EDGE_REPORT_INTERVAL_MS);
+  return c.json(await traffic.breakdown(window, service));
+}
+
 export function graphRoutes(deps: GraphDeps) {
-  return new Hono<{ Bindings: Bindings }>().get("/v1/graph", async (c) => {
-    const window = parseWindow(c.req.query("window"));
-    if (!window.ok) return refuse(c, 400, "invalid_window", window.error);
-    const by = c.req.query("by") ?? "service";
-    if (by !== "service" && by !== "workload")
-      return refuse(c, 400, "invalid_by", "by must be service or workload");
-    return c.json((await graphNow(deps, window.value, by)).graph satisfies GraphView);
-  });
+  return new Hono<{ Bindings: Bindings }>()
+    .get("/v1/breakdown", (c) => serveBreakdown(c, deps))
+    .get("/v1/graph", async (c) => {
+      const window = parseWindow(c.req.query("window"));
+      if (!window.ok) return refuse(c, 400, "invalid_window", window.error);
+      const by = c.req.query("by") ?? "service";
+      if (by !== "service" && by !== "workload")
+        return refuse(c, 400, "invalid_by", "by must be service or workload");
+      return c.json((await graphNow(deps, window.value, by)).graph satisfies GraphView);
+    });
 }

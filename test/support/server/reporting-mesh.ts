@@ -6,6 +6,7 @@ import { join } from "node:path";
 import type { DiscoveredService } from "../../../agent/api/operator/discovered.ts";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
 import {
+  type BreakdownSample,
   EDGES_FORMAT,
   type EdgeReport,
   type EdgeSample,
@@ -185,8 +186,20 @@ export class ReportingMesh {
   }
 
   /** Sends a traffic report, and resolves when the server has read it. */
-  async report(host: string, edges: readonly EdgeSample[], overMs = 60_000): Promise<void> {
-    const report: EdgeReport = { type: "edges", format: EDGES_FORMAT, overMs, edges, omitted: 0 };
+  async report(
+    host: string,
+    edges: readonly EdgeSample[],
+    overMs = 60_000,
+    breakdown: readonly BreakdownSample[] = [],
+  ): Promise<void> {
+    const report: EdgeReport = {
+      type: "edges",
+      format: EDGES_FORMAT,
+      overMs,
+      edges,
+      breakdown,
+      omitted: 0,
+    };
     this.agent(host).send(report);
     await this.flush(host);
   }
@@ -319,4 +332,14 @@ export function sample(
     receivedBytes: 0,
     ...parts,
   };
+}
+
+/** The traffic of `edge` as one row of its service's breakdown. */
+export function rowSample(
+  edge: EdgeSample,
+  by: BreakdownSample["by"],
+  name: string,
+): BreakdownSample {
+  const { reporter, source, destination, protocol, security, ...counts } = edge;
+  return { ...counts, by, name };
 }

@@ -18,6 +18,29 @@ export interface Browser {
   close(): Promise<void>;
 }
 
+/** Returns the pairs of table cells whose visible texts overlap, or are less than 8 pixels apart. */
+export const crowdedCells = (page: Page): Promise<string[]> =>
+  page.evaluate(`{
+    const boxesOf = (node) => {
+      if (node instanceof Text) {
+        const range = new Range();
+        range.selectNode(node);
+        return [...range.getClientRects()];
+      }
+      if (!node.checkVisibility()) return [];
+      const isClipped = getComputedStyle(node).overflowX !== "visible";
+      return isClipped ? [node.getBoundingClientRect()] : [...node.childNodes].flatMap(boxesOf);
+    };
+    const areClose = (a, b) =>
+      a.left < b.right + 8 && b.left < a.right + 8 && a.top + 2 < b.bottom && b.top + 2 < a.bottom;
+    [...document.querySelectorAll("table:not(.u-legend) tr")].flatMap((row) => {
+      const cells = [...row.cells].map((cell) => ({ text: cell.textContent, boxes: boxesOf(cell) }));
+      return cells.flatMap((one, i) => cells.slice(i + 1)
+        .filter((other) => one.boxes.some((a) => other.boxes.some((b) => areClose(a, b))))
+        .map((other) => "crowded cells: " + one.text + " | " + other.text));
+    });
+  }`);
+
 export async function openBrowser(
   server: ServerAddress,
   appearance: {

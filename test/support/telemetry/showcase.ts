@@ -1,4 +1,4 @@
-// Two meshes for the browser tests and the documentation's pictures: a shop of 5 services, and a company of 300.
+// Meshes for the browser tests and the documentation's pictures: a shop of 5 services, a company of 300, and a slow canary.
 // The server is real; the traffic is made up and reported over real sessions.
 import { type DecisionRecord, hostTag } from "../../../agent/api/session/decisions.ts";
 import { EDGE_REPORT_INTERVAL_MS, type EdgeSample } from "../../../agent/api/session/edges.ts";
@@ -8,7 +8,7 @@ import {
   type RecordingQuery,
 } from "../../../agent/api/session/recordings.ts";
 import type { ServerMessage } from "../../../agent/api/session/session.ts";
-import { ReportingMesh, sample, TRUST_DOMAIN } from "../server/reporting-mesh.ts";
+import { ReportingMesh, rowSample, sample, TRUST_DOMAIN } from "../server/reporting-mesh.ts";
 
 const MINUTE_MS = 60_000;
 const TEAMS = "web accounts search catalog cart orders payments shipping billing mail media data";
@@ -39,6 +39,50 @@ export function shop(): Promise<Showcase> {
     { from: "default/orders", to: "default/payments", perSecond: 9, trouble: "failing" },
   ];
   return start(calls, 20 * 60);
+}
+
+/**
+ * web -> cart -> reviews. Ten minutes ago, a change sent 10 % of reviews' requests to a slow version.
+ */
+export async function slowCanary(): Promise<Showcase> {
+  const mesh = await ReportingMesh.start();
+  await mesh.apply(["default/web", "default/cart", "default/reviews"].map(workloadOf));
+  await mesh.join("shop-1", "10.0.0.1", "web", "cart", "reviews");
+  const report = (slowShare: number, overMs: number): Promise<void> => {
+    const edge = (from: string, to: string, fastShare: number, slowShare: number): EdgeSample => {
+      const [fast, slow] = [fastShare * overMs, slowShare * overMs];
+      return sample(from, to, {
+        requests: fast + slow,
+        latencies: [
+          [3, 0.93 * fast],
+          [4, 0.07 * fast],
+          [9, slow],
+        ],
+      });
+    };
+    const [v1, v2] = [
+      edge("cart", "reviews", 1 - slowShare, 0),
+      edge("cart", "reviews", 0, slowShare),
+    ];
+    const rows = [v1, v2].flatMap((one, i) => [
+      rowSample(one, "version", `v${i + 1}`),
+      rowSample(one, "endpoint", `10.0.0.1:${8_002 + i}`),
+      rowSample(one, "route", "default"),
+    ]);
+    return mesh.report(
+      "shop-1",
+      [edge("web", "cart", 1 - slowShare, slowShare), v1, v2],
+      overMs,
+      rows,
+    );
+  };
+  const metadata = { name: "reviews-v2", labels: { app: "reviews", version: "v2" } };
+  for (let ago = 30; ago > 0; ago--) {
+    if (ago === 10) await mesh.apply([{ ...workloadOf("default/reviews", 3), metadata }]);
+    mesh.pass(MINUTE_MS);
+    await report(ago > 10 ? 0 : 0.1, MINUTE_MS);
+  }
+  return keepReporting(mesh, () => report(0.1, EDGE_REPORT_INTERVAL_MS));
 }
 
 /** 12 namespaces of 25 services. `payments-ledger` fails. */
@@ -95,9 +139,13 @@ async function start(calls: readonly Call[], minutes: number): Promise<Showcase>
     mesh.pass(MINUTE_MS);
     await report(ago, MINUTE_MS);
   }
+  return keepReporting(mesh, () => report(0, EDGE_REPORT_INTERVAL_MS));
+}
+
+function keepReporting(mesh: ReportingMesh, report: () => Promise<void>): Showcase {
   let reporting = Promise.resolve();
   const timer = setInterval(() => {
-    reporting = reporting.then(() => report(0, EDGE_REPORT_INTERVAL_MS));
+    reporting = reporting.then(report);
   }, EDGE_REPORT_INTERVAL_MS);
   const close = async (): Promise<void> => {
     clearInterval(timer);

@@ -3,6 +3,12 @@
 // followed by its payload:
 //
 //   length (24 bits) | kind (8) | stream (32), big-endian
+import {
+  PHASES,
+  type PhaseDurations,
+  STEPS_PER_MS,
+  zeroDurations,
+} from "../../../base/format/phases.ts";
 
 export const FRAME = {
   /** Opens a stream, with increasing ids. Payload: its index in STREAM_TYPES, as a word. */
@@ -55,6 +61,11 @@ export const FRAME = {
   /** One at a time. The peer replies at once. */
   sessionPing: 22,
   sessionPong: 23,
+
+  /** Asks for `timing` for the stream's next request. */
+  timingRequest: 24,
+  /** Precedes the final response head. Payload: see writeTiming(). */
+  timing: 25,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 
@@ -68,6 +79,7 @@ export const WORD_BYTES = 4;
 export const SECRET_BYTES = 16;
 const TOKEN_BYTES = SECRET_BYTES + WORD_BYTES;
 export const RESUME_BYTES = TOKEN_BYTES + 16;
+const TIMING_BYTES = PHASES.length * WORD_BYTES;
 /** The initial flow control window of each direction. A resumed stream starts without credit. */
 export const WINDOW_BYTES = 262_144;
 /** More credit than this is a protocol error. */
@@ -107,6 +119,8 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.retired]: { from: "dialler", isOfSession: true },
   [FRAME.sessionPing]: { isOfSession: true },
   [FRAME.sessionPong]: { isOfSession: true },
+  [FRAME.timingRequest]: { from: "dialler" },
+  [FRAME.timing]: { bytes: TIMING_BYTES, from: "acceptor" },
 };
 
 export interface Frame {
@@ -178,6 +192,24 @@ export function readResume(bytes: Uint8Array, at: number): Resume {
     sent: Number(payload.readBigUInt64BE(TOKEN_BYTES)),
     received: Number(payload.readBigUInt64BE(TOKEN_BYTES + 8)),
   };
+}
+
+/** Encodes one word for each of PHASES, in steps of 0.1 ms. */
+export function writeTiming(durations: PhaseDurations): Uint8Array {
+  const payload = new Uint8Array(TIMING_BYTES);
+  PHASES.forEach((phase, i) => {
+    const steps = Math.round(durations[phase] * STEPS_PER_MS);
+    writeWord(payload, i * WORD_BYTES, Math.min(steps, 2 ** 32 - 1));
+  });
+  return payload;
+}
+
+export function readTiming(bytes: Uint8Array, at: number): PhaseDurations {
+  const durations = zeroDurations();
+  PHASES.forEach((phase, i) => {
+    durations[phase] = readWord(bytes, at + i * WORD_BYTES) / STEPS_PER_MS;
+  });
+  return durations;
 }
 
 export function writeWord(bytes: Uint8Array, at: number, word: number): void {

@@ -16,6 +16,7 @@ import {
   type FrameKind,
   type Resume,
   readResume,
+  readTiming,
   readWord,
   SECRET_BYTES,
   STREAM_TYPES,
@@ -286,6 +287,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
     if (id === 0) isValid = this.#onSessionFrame(kind, bytes, at);
     else if (kind === FRAME.open) isValid = this.#onPeerOpen(id, STREAM_TYPES[word]);
     else if (kind === FRAME.resume) isValid = this.#onPeerOpen(id, "tcp", readResume(bytes, at));
+    else if (kind === FRAME.timing)
+      isValid =
+        this.#streams.get(id)?.onTiming(readTiming(bytes, at)) ?? this.#onFrameOfClosed(kind, id);
     else isValid = this.#streams.get(id)?.onFrame(kind, word) ?? this.#onFrameOfClosed(kind, id);
     if (!isValid) this.reset("EPROTO");
   }

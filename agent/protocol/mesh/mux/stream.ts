@@ -6,6 +6,7 @@
 // A TCP stream sends nothing before `accept`, so it can still fail over if the peer is gone.
 // An open stream leaves its session when both directions have ended, or to continue in another
 // session (resumption.ts).
+import type { PhaseDurations } from "../../../base/format/phases.ts";
 import {
   type MeshPeer,
   type MeshTarget,
@@ -24,6 +25,7 @@ import {
   WINDOW_BYTES,
   WINDOW_BYTES_MAX,
   writeResume,
+  writeTiming,
 } from "./frame.ts";
 import type { FrameWriter } from "./frame-writer.ts";
 import { Receiver, type ReceiverDeps } from "./receiver.ts";
@@ -72,6 +74,8 @@ export class MuxStream implements Stream {
   isUnprocessed = false;
   isAppReset = false;
   awaitsPong = false;
+  wantsTiming = false;
+  timing: PhaseDurations | undefined;
   mesh: MeshPeer | undefined;
   peerAddress = "";
   peerPort = 0;
@@ -153,6 +157,17 @@ export class MuxStream implements Stream {
 
   markAppReset(): void {
     this.sendFrame(FRAME.appReset);
+  }
+
+  requestTiming(): void {
+    this.timing = undefined;
+    this.wantsTiming = true;
+    this.sendFrame(FRAME.timingRequest);
+  }
+
+  reportTiming(durations: PhaseDurations): void {
+    this.wantsTiming = false;
+    this.sendFrame(FRAME.timing, writeTiming(durations));
   }
 
   resetUnprocessed(): void {
@@ -355,9 +370,20 @@ export class MuxStream implements Stream {
       case FRAME.appReset:
         this.isAppReset = true;
         return true;
+      case FRAME.timingRequest:
+        this.wantsTiming = true;
+        return true;
       default:
         return this.resumption.onFrame(kind);
     }
+  }
+
+  /** Returns false on a protocol error: this end has not requested the report. */
+  onTiming(durations: PhaseDurations): boolean {
+    if (!this.wantsTiming) return false;
+    this.wantsTiming = false;
+    this.timing = durations;
+    return true;
   }
 
   /** `code` is an errno name, or a MeshRefusal if the session never opened. */

@@ -260,6 +260,7 @@ export function allowedIn(pause: Pause | undefined): Map<string, Allowed> {
 
 export class ExtAuthzCheck implements Pause {
   readonly is = "paused";
+  readonly phase = "plugins";
   readonly provider: ExtAuthzProvider;
   readonly before: Pause | undefined;
   #send: ((call: ProviderCall) => void) | undefined;

@@ -2,6 +2,7 @@
 //
 //   in the filter chain   the head passes phase by phase, and a plug-in that holds it pauses the request
 //   in an Exchange        the body and the response stream through, with backpressure
+
 import { Deadline, type Due } from "../../../base/timer-wheel.ts";
 import type { MessageHeaders } from "../../../plugin/http/message-headers.ts";
 import { Pipeline, type PipelineDeps } from "../../../plugin/http/pipeline.ts";
@@ -12,6 +13,7 @@ import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts"
 import { encodeReply } from "../../../protocol/http1/local-reply.ts";
 import { DECISION_FIELD } from "../../http/request/denial.ts";
 import type { StoredView } from "../../http/request/head-view.ts";
+import type { RequestTiming } from "../../http/request/request-timing.ts";
 import { type FieldPlan, type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
 import type { FilteredExchange, StreamFilter } from "../../http/stream-filter.ts";
 import { FAILURES } from "../../upstream/failure.ts";
@@ -49,6 +51,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   exchange: FilteredExchange | undefined;
   readonly #clientKey: string;
   readonly #isHead: boolean;
+  readonly #timing: RequestTiming | undefined;
   /** Undefined unless the request's body is being forwarded. */
   #encoder: BodyEncoder | undefined;
   #response: FilteredResponse | undefined;
@@ -74,6 +77,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     this.minorVersion = head.minorVersion;
     this.#clientKey = request.clientKey;
     this.#isHead = head.isHead;
+    this.#timing = chain.proxy.context.timing;
     if (head.bodyKind === "none" || head.contentLength === 0) pipeline.end(pipeline.request);
     else this.decoder = new BodyDecoder(head, pipeline, pipeline.request);
   }
@@ -87,11 +91,13 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   advance(): boolean {
     const { pipeline } = this;
     const { context, deps } = this.chain.proxy;
+    this.#timing?.setInPlugins(true);
     pipeline.advance();
     const unsent = this.#encoder === undefined ? pipeline.request.body : undefined;
     unsent?.retain();
     const waiting =
       pipeline.waitingStage("request")?.request ?? pipeline.waitingStage("response")?.response;
+    this.#timing?.setInPlugins(waiting !== undefined);
     if (waiting !== undefined) {
       waiting.dueMs ??= context.nowMs() + WAIT_MS_MAX;
       this.#deadline ??= new Deadline(deps.wheel, this);

@@ -24,6 +24,7 @@ interface CheckConfig {
 
 export class RlsCheck implements Pause {
   readonly is = "paused";
+  readonly phase = "plugins";
   readonly limit: ExternalRateLimit;
   readonly before: Pause | undefined;
   readonly #workload: number;

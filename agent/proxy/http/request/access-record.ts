@@ -13,6 +13,7 @@ import type { Target } from "../../upstream/http-upstream.ts";
 import type { GrpcCall } from "./grpc-call.ts";
 import { HeadCopy } from "./head-copy.ts";
 import type { RequestLine } from "./request-line.ts";
+import type { RequestTiming } from "./request-timing.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
 /** Copies of the heads of one request and its response. An Exchange reuses it. */
@@ -97,6 +98,7 @@ export class RequestEntry {
 export interface EndedRequest {
   readonly startMs: number;
   readonly entry: RequestEntry | undefined;
+  readonly timing?: RequestTiming | undefined;
   readonly line?: RequestLine | undefined;
   readonly plan: ForwardPlan | undefined;
   readonly target: Target | undefined;
@@ -202,6 +204,12 @@ export class EndedCall implements LoggedCall {
   get responseMs(): number | undefined {
     return this.#sinceStart(this.#request.entry?.responseStartMs);
   }
+  get sentMs(): number | undefined {
+    return this.#sinceStart(this.#request.timing?.sentMs);
+  }
+  get poolReadyMs(): number | undefined {
+    return this.#request.timing?.poolReadyMs;
+  }
   get tls(): TlsParameters | undefined {
     return this.#handler.peersOf(this.#downstream).tls;
   }
@@ -236,7 +244,7 @@ function requestRecord(
   peers: Peers,
   { durationMs, wallMs }: { durationMs: number; wallMs: number },
 ): AccessRecord {
-  const { entry, plan } = request;
+  const { entry, plan, timing } = request;
   const named = entry ?? request.line;
   return {
     start_time: new Date(wallMs - durationMs).toISOString(),
@@ -252,6 +260,13 @@ function requestRecord(
     bytes_received: request.requestBytes,
     bytes_sent: request.responseBytes,
     duration: Math.round(durationMs),
+    duration_queue: timing?.durationOf("queue"),
+    duration_connect: timing?.durationOf("connect"),
+    duration_plugins: timing?.durationOf("plugins"),
+    duration_network: timing?.durationOf("network"),
+    duration_app: timing?.durationOf("app"),
+    duration_retry: timing?.durationOf("retry"),
+    duration_transfer: timing?.durationOf("transfer"),
     user_agent: entry?.request.joined("user-agent"),
     x_forwarded_for: entry?.request.joined("x-forwarded-for"),
     request_id: named?.requestId,

@@ -1,5 +1,6 @@
 // The side panel for one node: its figures and its incoming and outgoing edges. For a service it
 // also shows the stored endpoints, versions, policies and recent changes.
+import type { BreakdownView } from "../../../../agent/api/session/breakdown.ts";
 import type {
   EdgeView,
   GraphView,
@@ -22,6 +23,7 @@ import {
   successText,
 } from "../ui/format.ts";
 import { changeLink, namedResourceLink } from "../ui/parts.ts";
+import { versionSummary } from "../views/breakdown.ts";
 import { recordingLink } from "../views/recordings.ts";
 import { DenialExplanations } from "./denial-explanations.ts";
 
@@ -37,6 +39,7 @@ export class Detail {
   readonly #state = h("span", { class: "state" });
   readonly #whys = new DenialExplanations();
   readonly #figures = h("dl", { class: "figures" });
+  readonly #versions = h("div");
   readonly #calls = h("div", { class: "calls" });
   readonly #stored = h("div", { class: "stored" });
   readonly #close = h(
@@ -61,6 +64,7 @@ export class Detail {
       ),
       h("p", { class: "actions" }, ...linksOf(node)),
       this.#figures,
+      this.#versions,
       this.#calls,
       this.#stored,
     );
@@ -113,11 +117,15 @@ export class Detail {
         { "data-health": edge.health },
         h("span", { class: "row" }, button, summary),
         problem,
-        problem && recordingLink(edge),
+        problem && hasErrors(edge) ? recordingLink(edge) : undefined,
         this.#whys.show(edge),
       );
     });
     return [h("h3", {}, title), h("ul", { class: "plain" }, ...items)];
+  }
+
+  showVersions(view: BreakdownView): void {
+    this.#versions.replaceChildren(...versionSummary(view));
   }
 
   /** Shows the service's stored data. `undefined`: the service no longer exists. */
@@ -171,11 +179,17 @@ export class Detail {
   }
 }
 
+/** The flight recorder has no calls of an edge that is only slow. */
+const hasErrors = ({ figures }: EdgeView): boolean =>
+  figures.successRatio !== 1 || Boolean(figures.refusedRatio);
+
 function linksOf({ id }: NodeView): HTMLElement[] {
   const unfiltered = { open: undefined, filter: undefined, show: undefined };
   const focus = link(addressWith({ ...unfiltered, focus: id }), "Focus");
   const [, service] = /^service\/(.*)/.exec(id) ?? [];
-  return service ? [focus, link(addressOf("traffic", { service }), "Last day")] : [focus];
+  return service
+    ? [focus, link(addressOf("traffic", { service }), "Charts, endpoints and routes")]
+    : [focus];
 }
 
 const KINDS: Readonly<Record<NodeView["kind"], string>> = {

@@ -2,7 +2,7 @@
 import type { EdgeView, GraphView } from "../../../../agent/api/session/edges.ts";
 import { addressWith, link } from "../ui/address.ts";
 import { h, setAttribute, setText } from "../ui/dom.ts";
-import { HEALTH_LABELS, MTLS_LABELS, nameOf } from "../ui/format.ts";
+import { edgeLabel, MTLS_LABELS, nameOf } from "../ui/format.ts";
 import { recordingLink } from "../views/recordings.ts";
 import { type DetailEvents, figuresOf } from "./detail.ts";
 
@@ -45,7 +45,7 @@ export class EdgeDetail {
   show(graph: GraphView): void {
     const edge = graph.edges.find(({ id }) => id === this.id);
     if (edge === undefined) return;
-    setText(this.#state, HEALTH_LABELS[edge.health]);
+    setText(this.#state, edgeLabel(edge));
     setAttribute(this.#state, "data-health", edge.health);
     setText(this.#where, `${edge.protocol.toUpperCase()}, ${MTLS_LABELS[edge.mtls]}`);
     this.#figures.replaceChildren(...figuresOf(edge));

@@ -1,5 +1,6 @@
 // The graph view with its side panel. URL parameters: `node` or `edge` (the selection), `window`,
 // and the fields of a Scope.
+import type { BreakdownView } from "../../../../agent/api/session/breakdown.ts";
 import type {
   EdgeView,
   GraphView,
@@ -8,8 +9,9 @@ import type {
 } from "../../../../agent/api/session/edges.ts";
 import { addressWith, go, link } from "../ui/address.ts";
 import { h } from "../ui/dom.ts";
-import { service } from "../ui/server.ts";
+import { get, service } from "../ui/server.ts";
 import type { View, ViewKind } from "../ui/view.ts";
+import { breakdownUrl } from "../views/breakdown.ts";
 import { Detail } from "./detail.ts";
 import { EdgeDetail } from "./edge-detail.ts";
 import { GraphDrawing } from "./graph.ts";
@@ -84,7 +86,7 @@ class Graph implements View {
     this.#overview.show(live, part.edges);
     this.#showSelection(graph, node, edge);
     this.#detail?.show(graph);
-    if (Date.now() - this.#storedAtMs > STORED_REFRESH_MS) this.#loadStored();
+    if (Date.now() - this.#storedAtMs > STORED_REFRESH_MS) this.#loadStored(graph);
     this.#showEmpty(graph, part);
   }
 
@@ -136,11 +138,15 @@ class Graph implements View {
     else this.#drawing.focus();
   }
 
-  #loadStored(): void {
+  #loadStored({ windowSeconds }: GraphView): void {
     const detail = this.#detail;
     if (!(detail instanceof Detail) || !detail.id.startsWith("service/")) return;
     this.#storedAtMs = Date.now();
-    service(detail.id.slice("service/".length)).then(
+    const host = detail.id.slice("service/".length);
+    void get<BreakdownView>(breakdownUrl(host, windowSeconds)).then((view) => {
+      if (typeof view !== "string") detail.showVersions(view);
+    });
+    service(host).then(
       (view) => detail.showStored(view, Date.now()),
       () => undefined, // the status bar already reports an unreachable server
     );

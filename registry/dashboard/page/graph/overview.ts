@@ -9,7 +9,7 @@ import type {
 import { addressWith } from "../ui/address.ts";
 import { h, KeyedChildren, setAttribute, setText } from "../ui/dom.ts";
 import {
-  HEALTH_LABELS,
+  edgeLabel,
   HEALTH_ORDER,
   msText,
   nameOf,
@@ -102,7 +102,12 @@ export class Overview {
 const inStableOrder = (edges: readonly EdgeView[], countMax: number): EdgeView[] =>
   edges
     .slice(0, countMax)
-    .sort((a, b) => HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] || (a.id < b.id ? -1 : 1));
+    .sort(
+      (a, b) =>
+        HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] ||
+        Number(b.slow?.deepest === b.id) - Number(a.slow?.deepest === a.id) ||
+        (a.id < b.id ? -1 : 1),
+    );
 
 const COLUMNS = ["From", "To", "Rate", "Success", "Refused", "p95", "mTLS"];
 
@@ -124,7 +129,7 @@ function problemItem(edge: EdgeView, name: NameOf, choose: Choose) {
   const update = (now: EdgeView): void => {
     setAttribute(element, "data-health", now.health);
     setText(names, `${name(now.source)} → ${name(now.destination)}`);
-    setText(state, HEALTH_LABELS[now.health]);
+    setText(state, edgeLabel(now));
     setText(problem, now.problem ?? "");
   };
   return { element, update };
@@ -159,6 +164,10 @@ function edgeRow(edge: EdgeView, name: NameOf, choose: Choose) {
     setText(success, successText(now.figures));
     setText(refused, refusedText(now.figures));
     setText(p95, msText(now.figures.p95Ms));
+    const isDegraded = now.health === "degraded";
+    success.classList.toggle("cause", isDegraded && (now.figures.successRatio ?? 1) < 1);
+    refused.classList.toggle("cause", isDegraded && Boolean(now.figures.refusedRatio));
+    p95.classList.toggle("cause", now.slow !== undefined);
     icon.show(now.mtls);
   };
   return { element, update };

@@ -1,7 +1,7 @@
 // A time series chart, drawn by uPlot on a canvas. It adapts to its box's size and to the colour
 // scheme.
 import type uPlot from "uplot";
-import type { Measure, SeriesView } from "../../../../agent/api/operator/series.ts";
+import type { Measure, SeriesPage, SeriesView } from "../../../../agent/api/operator/series.ts";
 import { h, setText } from "./dom.ts";
 
 const HEIGHT = 190;
@@ -34,6 +34,8 @@ export class Chart {
   #plot: uPlot | undefined;
   #data: uPlot.AlignedData = [[]];
   #span: Span = [0, 1];
+  #marks: readonly { readonly at: number; readonly title: string }[] = [];
+  readonly #markLayer = h("div");
 
   constructor(shape: ChartShape, onZoom: (span: Span) => void, closed: AbortSignal) {
     this.#shape = shape;
@@ -59,10 +61,21 @@ export class Chart {
     });
   }
 
-  show(series: SeriesView, span: Span): void {
+  show(series: SeriesPage, span: Span): void {
     const { lines, text } = this.#shape;
     const times = timesOf(series);
     this.#span = span;
+    // A point is drawn at the start of its step, so a change's exact time would follow its effect.
+    const steps = Map.groupBy(
+      series.changes,
+      ({ atMs }) => (atMs - (atMs % series.stepMs)) / 1_000,
+    );
+    this.#marks = [...steps]
+      .filter(([at]) => at >= span[0] && at <= span[1])
+      .map(([at, changes]) => ({
+        at,
+        title: changes.map(({ version, lines }) => `version ${version}: ${lines[0]}`).join("\n"),
+      }));
     this.#data = [times, ...lines.map(({ measure }) => [...series.values[measure]])];
     // This sentence is the text alternative for screen readers.
     const peaks = lines.flatMap(({ measure, label }) => {
@@ -86,6 +99,16 @@ export class Chart {
     if (this.#closed.aborted || this.#data[0].length === 0) return;
     if (this.#plot === undefined) this.#plot = new Plot(this.#options(), this.#data, this.#box);
     else this.#plot.setData(this.#data);
+  }
+
+  #drawMarks(plot: uPlot): void {
+    const marks = this.#marks.map(({ at, title }) => {
+      const mark = h("span", { class: "change-mark", title });
+      mark.style.left = `${plot.valToPos(at, "x")}px`;
+      return mark;
+    });
+    this.#markLayer.replaceChildren(...marks);
+    plot.over.append(this.#markLayer);
   }
 
   #options(): uPlot.Options {
@@ -113,7 +136,7 @@ export class Chart {
     return {
       ...this.#size,
       cursor: { y: false, sync: { key: "traffic" }, drag: { setScale: false } },
-      hooks: { setSelect: [zoom] },
+      hooks: { setSelect: [zoom], draw: [(plot) => this.#drawMarks(plot)] },
       scales: {
         x: { range: () => [...this.#span] },
         y: { range: (_, __, top) => [0, Math.max(topMin, (top ?? 0) * 1.1)] },

@@ -1,7 +1,7 @@
 // Formats figures for display, with the same wording as meshctl.
 import type { EdgeView, Figures, Health, NodeView } from "../../../../agent/api/session/edges.ts";
 
-const decimal = (value: number): string => {
+export const decimal = (value: number): string => {
   if (value > 0 && value < 0.05) return "<0.1";
   return value >= 100 || value === 0 ? String(Math.round(value)) : value.toFixed(1);
 };
@@ -60,6 +60,9 @@ export const HEALTH_LABELS: Readonly<Record<Health, string>> = {
   failing: "failing",
   idle: "no traffic",
 };
+
+export const edgeLabel = ({ health, slow }: EdgeView): string =>
+  slow !== undefined && health === "degraded" ? "slow" : HEALTH_LABELS[health];
 
 /** Sort order of health states, worst first. */
 export const HEALTH_ORDER = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;

@@ -1,7 +1,8 @@
 // Charts of requests, errors and latency over time, and a table of all services. URL parameters:
 // `service` (its host), `range` (hour or day), `from` and `to` (Unix seconds).
 
-import type { SeriesView } from "../../../../agent/api/operator/series.ts";
+import type { ChangeRow } from "../../../../agent/api/operator/page-views.ts";
+import type { SeriesPage, SeriesView } from "../../../../agent/api/operator/series.ts";
 import type { LiveView, NodeView } from "../../../../agent/api/session/edges.ts";
 import { addressOf, addressWith, go, link } from "../ui/address.ts";
 import { Chart, type ChartShape, clockText, type Span, timesOf } from "../ui/chart.ts";
@@ -15,8 +16,10 @@ import {
   refusedText,
   successText,
 } from "../ui/format.ts";
+import { changeLink } from "../ui/parts.ts";
 import { type Column, Table } from "../ui/table.ts";
 import { loadedView, type View, type ViewKind } from "../ui/view.ts";
+import { breakdownTables } from "./breakdown.ts";
 
 export const TRAFFIC: ViewKind = {
   path: "traffic",
@@ -74,6 +77,15 @@ class Traffic implements View {
   readonly #values = valueTable();
   readonly #details = h("details", {}, h("summary", {}, "The charts as a table"));
   readonly #services = serviceTable();
+  readonly #breakdown: ReturnType<typeof loadedView>;
+  readonly #changes = changeTable();
+  readonly #changeCount = h("summary");
+  readonly #changeList = h(
+    "details",
+    { class: "marked" },
+    this.#changeCount,
+    this.#changes.element,
+  );
   #service: string | undefined;
 
   constructor(closed: AbortSignal) {
@@ -87,12 +99,19 @@ class Traffic implements View {
       return `/dashboard/series?${new URLSearchParams({ range, service: params.get("service") ?? "" })}`;
     };
     const controls = h("div", { class: "tools" }, this.#subject, this.#links, this.#range.element);
-    this.#loaded = loadedView<SeriesView>(
+    this.#loaded = loadedView<SeriesPage>(
       { url, controls, everyMs: REFRESH_MS, show: (data, params) => this.#show(data, params) },
       closed,
     );
+    this.#breakdown = breakdownTables(closed);
     const services = [h("h2", {}, "Services now"), this.#services.element];
-    this.element = h("div", { class: "traffic" }, this.#loaded.element, ...services);
+    this.element = h(
+      "div",
+      { class: "traffic" },
+      this.#loaded.element,
+      this.#breakdown.element,
+      ...services,
+    );
   }
 
   showParams(params: URLSearchParams): void {
@@ -111,6 +130,7 @@ class Traffic implements View {
           ]),
     );
     this.#loaded.showParams(params);
+    this.#breakdown.showParams(params);
   }
 
   showLive({ graph, mesh }: LiveView): void {
@@ -126,7 +146,7 @@ class Traffic implements View {
     setText(this.#partial, missing.filter(Boolean).join(" "));
   }
 
-  #show(series: SeriesView, params: URLSearchParams): HTMLElement[] {
+  #show(series: SeriesPage, params: URLSearchParams): HTMLElement[] {
     const times = timesOf(series);
     const [first = 0, last = 1] = [times[0], times.at(-1)];
     const [from, to] = [Number(params.get("from")), Number(params.get("to"))];
@@ -141,7 +161,14 @@ class Traffic implements View {
     this.#values.show(steps.filter(isVisible).reverse());
     const isOutOfRange = params.has("from") && !isZoomed;
     setText(this.#retention, retentionText(series, isOutOfRange));
-    return [this.#partial, this.#grid, this.#retention, this.#details];
+    const untilMs = isZoomed ? span[1] * 1_000 + series.stepMs : Number.POSITIVE_INFINITY;
+    const changes = series.changes.filter(({ atMs }) => atMs >= span[0] * 1_000 && atMs < untilMs);
+    this.#changes.show(changes);
+    setText(
+      this.#changeCount,
+      `Configuration changes (${changes.length}), marked by vertical lines`,
+    );
+    return [this.#partial, this.#grid, this.#retention, this.#details, this.#changeList];
   }
 }
 
@@ -185,6 +212,24 @@ function valueTable(): Table<Step> {
     prefix: "steps-",
   });
 }
+
+const changeTable = (): Table<ChangeRow> =>
+  new Table<ChangeRow>({
+    caption: "Configuration changes",
+    columns: [
+      { title: "At", cell: ({ atMs }) => clockText(atMs / 1_000) },
+      { title: "Version", cell: (change) => changeLink(change) },
+      { title: "By", cell: ({ user }) => user },
+      {
+        title: "Change",
+        cell: ({ lines, lineCount }) =>
+          `${lines[0]}${lineCount > 1 ? ` and ${lineCount - 1} more` : ""}`,
+      },
+    ],
+    keyOf: ({ version }) => `${version}`,
+    empty: "No resource has changed in this period.",
+    prefix: "changes-",
+  });
 
 function serviceTable(): Table<NodeView> {
   const figure = (

@@ -1,0 +1,87 @@
+// Counts outbound traffic by endpoint and by route, for `meshctl stat` and the dashboard (ADR 133).
+// Istio's metrics have neither label. These series reach the config server in edge reports, and no
+// metrics export has them.
+import { LOCAL_REPLY } from "../../api/session/breakdown.ts";
+import {
+  DENIAL_STATUSES,
+  type Dimension,
+  GRPC_AS_HTTP,
+  HISTOGRAM_BOUNDS,
+} from "../../api/session/edges.ts";
+import {
+  BREAKDOWN_SERIES,
+  type Counter,
+  type Histogram,
+  type SeriesLabels,
+  type SeriesTable,
+} from "./series.ts";
+
+/** Response flags that are not failures: a normal close, and a close by the downstream. */
+export const NORMAL_END_FLAGS = ["-", "DC"];
+
+type Outcome = "ok" | "failed" | "refused";
+type Histograms = Record<Outcome, Histogram | undefined>;
+
+/** `httpStatus` is 0 if the client got no response. */
+export function outcomeOf(httpStatus: number, flags: string, grpcStatus?: string): Outcome {
+  const status = grpcStatus === undefined ? httpStatus : (GRPC_AS_HTTP[grpcStatus] ?? httpStatus);
+  if (status >= 500 || (status === 0 && !NORMAL_END_FLAGS.includes(flags))) return "failed";
+  return status >= 400 && DENIAL_STATUSES.includes(status) ? "refused" : "ok";
+}
+
+const noHistograms = (): Histograms => ({ ok: undefined, failed: undefined, refused: undefined });
+
+/** The series of one endpoint, and of the routes that lead to it. Each is registered at its first use. */
+export class Breakdown {
+  readonly #table: SeriesTable;
+  readonly #service: string;
+  readonly #endpoint: string | undefined;
+  readonly #attempts = noHistograms();
+  readonly #routes = new Map<string, Histograms>();
+  readonly #connections: { opened?: Counter; broken?: Counter } = {};
+
+  /** `endpoint` is undefined for the requests that reached none. */
+  constructor(table: SeriesTable, service: string, endpoint: string | undefined) {
+    this.#table = table;
+    this.#service = service;
+    this.#endpoint = endpoint;
+  }
+
+  countAttempt(outcome: Outcome, durationMs: number): void {
+    if (this.#endpoint === undefined) return;
+    this.#attempts[outcome] ??= this.#histogram("endpoint", this.#endpoint, outcome);
+    this.#attempts[outcome].observe(durationMs);
+  }
+
+  countRoute(route: string | undefined, outcome: Outcome, durationMs: number): void {
+    const name = route ?? LOCAL_REPLY;
+    let histograms = this.#routes.get(name);
+    if (histograms === undefined) {
+      histograms = noHistograms();
+      this.#routes.set(name, histograms);
+    }
+    histograms[outcome] ??= this.#histogram("route", name, outcome);
+    histograms[outcome].observe(durationMs);
+  }
+
+  countConnection(outcome: "opened" | "broken"): void {
+    if (this.#endpoint === undefined) return;
+    this.#connections[outcome] ??= this.#table.counter(
+      `${BREAKDOWN_SERIES}_connections`,
+      this.#labels("endpoint", this.#endpoint, outcome),
+    );
+    this.#connections[outcome].add();
+  }
+
+  #histogram(by: Dimension, name: string, outcome: Outcome): Histogram {
+    return this.#table.histogram(
+      BREAKDOWN_SERIES,
+      this.#labels(by, name, outcome),
+      HISTOGRAM_BOUNDS,
+    );
+  }
+
+  #labels(by: Dimension, name: string, outcome: string): SeriesLabels {
+    return { reporter: "source", destination_service: this.#service, by, name, outcome };
+  }
+}

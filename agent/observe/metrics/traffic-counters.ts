@@ -1,0 +1,111 @@
+// Accumulates the growth of series between two edge reports.
+import {
+  EDGES_PER_REPORT_MAX,
+  FAILURES_PER_EDGE_MAX,
+  type FailedResponse,
+  HISTOGRAM_BOUNDS,
+  type TrafficCounts,
+} from "../../api/session/edges.ts";
+import { outcomeOf } from "./breakdown.ts";
+
+/** One TrafficCounters for each distinct value of `Facts`, such as an edge. */
+export class CounterSet<Facts> {
+  readonly #entries = new Map<string, { facts: Facts; counters: TrafficCounters }>();
+
+  of(facts: Facts): TrafficCounters {
+    const key = JSON.stringify(facts);
+    const entry = this.#entries.get(key) ?? { facts, counters: new TrafficCounters() };
+    this.#entries.set(key, entry);
+    return entry.counters;
+  }
+
+  /** Returns the busiest entries, and the requests and connections of the others. Clears all. */
+  take(): { samples: (Facts & TrafficCounts)[]; omitted: number } {
+    const busy = [...this.#entries.values()].filter(({ counters }) => counters.isBusy);
+    busy.sort((a, b) => b.counters.weight - a.counters.weight);
+    const samples = busy
+      .slice(0, EDGES_PER_REPORT_MAX)
+      .map(({ facts, counters }) => ({ ...facts, ...counters.counts() }));
+    const omitted = busy
+      .slice(EDGES_PER_REPORT_MAX)
+      .reduce((sum, { counters }) => sum + counters.weight, 0);
+    for (const { counters } of busy) counters.clear();
+    return { samples, omitted };
+  }
+
+  retain(used: ReadonlySet<TrafficCounters>): void {
+    for (const [key, { counters }] of this.#entries)
+      if (!used.has(counters)) this.#entries.delete(key);
+  }
+}
+
+/** The growth since the last clear(). */
+export class TrafficCounters {
+  readonly #latencies = new Float64Array(HISTOGRAM_BOUNDS.length + 1);
+  readonly #failedResponses = new Map<string, FailedResponse>();
+  #requests = 0;
+  #failed = 0;
+  opened = 0;
+  broken = 0;
+  sentBytes = 0;
+  receivedBytes = 0;
+
+  /** Requests and connections. */
+  get weight(): number {
+    return this.#requests + this.opened + this.broken;
+  }
+  get isBusy(): boolean {
+    return this.weight > 0 || this.sentBytes > 0 || this.receivedBytes > 0;
+  }
+
+  addResponses(status: number, flags: string, count: number): void {
+    this.#requests += count;
+    if (outcomeOf(status, flags) === "failed") this.#failed += count;
+    if (status >= 400 || status === 0) this.#addFailedResponse(status, flags, count);
+  }
+
+  /** Reports denied connections as 403, because connections have no status code of their own. */
+  denied(count: number): void {
+    this.opened += count;
+    this.#addFailedResponse(403, "-", count);
+  }
+
+  #addFailedResponse(status: number, flags: string, count: number): void {
+    const key = `${status} ${flags}`;
+    const before = this.#failedResponses.get(key)?.count ?? 0;
+    this.#failedResponses.set(key, { status, flags, count: before + count });
+  }
+
+  addLatencies(grown: Float64Array): void {
+    const latencies = this.#latencies;
+    for (let i = 0; i < latencies.length; i++) {
+      latencies[i] = (latencies[i] as number) + (grown[i] as number);
+    }
+  }
+
+  counts(): TrafficCounts {
+    const { opened, broken, sentBytes, receivedBytes } = this;
+    const latencies: [number, number][] = [];
+    for (const [bucket, count] of this.#latencies.entries()) {
+      if (count > 0) latencies.push([bucket, count]);
+    }
+    const failedResponses = [...this.#failedResponses.values()]
+      .sort((a, b) => b.count - a.count)
+      .slice(0, FAILURES_PER_EDGE_MAX);
+    const requests = this.#requests;
+    const failed = this.#failed;
+    const counts = { requests, failed, failedResponses, latencies, opened, broken };
+    return { ...counts, sentBytes, receivedBytes };
+  }
+
+  clear(): void {
+    this.#requests = 0;
+    this.#failed = 0;
+    this.#latencies.fill(0);
+    this.#failedResponses.clear();
+    this.opened = 0;
+    this.broken = 0;
+    this.sentBytes = 0;
+    this.receivedBytes = 0;
+  }
+}

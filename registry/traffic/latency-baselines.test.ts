@@ -1,0 +1,88 @@
+// Tests when an edge counts as slow, and which slow edge is the deepest.
+import { expect, test } from "bun:test";
+import { type EdgeView, HISTOGRAM_BOUNDS } from "../../agent/api/session/edges.ts";
+import { SeededRandom } from "../../agent/base/clock.ts";
+import { FIELD, FIELDS } from "./edge-record.ts";
+import { LatencyBaselines, SLOW_MINUTES_MAX } from "./latency-baselines.ts";
+import { slowViews } from "./slow-edges.ts";
+
+/** Returns a function that runs some minutes of one edge, and counts the slow ones. */
+function newEdge() {
+  const baselines = new LatencyBaselines();
+  return (
+    minutes: number,
+    requests: number,
+    latencyMs: (i: number) => number,
+    refused = 0,
+  ): number => {
+    let slow = 0;
+    for (let minute = 0; minute < minutes; minute++) {
+      const sum = new Float64Array(FIELDS);
+      sum[FIELD.refused] = refused;
+      for (let i = 0; i < requests; i++) {
+        const ms = latencyMs(i);
+        const at = FIELD.latencies + HISTOGRAM_BOUNDS.findIndex((bound) => bound >= ms);
+        sum[at] = (sum[at] ?? 0) + 1;
+      }
+      if (baselines.exceededP95Ms("edge", sum) !== undefined) slow++;
+      baselines.learn(baselines.minute + 1, [["edge", sum]]);
+    }
+    return slow;
+  };
+}
+
+test("a delay stays slow for six hours, wherever in a minute it begins after one good minute", () => {
+  for (let second = 0; second < 60; second += 2) {
+    const run = newEdge();
+    run(1, 60, () => 12);
+    run(1, 60, (i) => (i < second ? 12 : 800));
+    expect(run(SLOW_MINUTES_MAX - 1, 60, () => 800)).toBe(SLOW_MINUTES_MAX - 1);
+    expect(run(10, 60, () => 800)).toBeLessThan(2);
+  }
+});
+
+test("few requests, a few outliers, a small increase and a recovery are not slow", () => {
+  const run = newEdge();
+  run(30, 600, () => 2);
+  expect(run(1, 600, () => 800)).toBe(1);
+  expect(run(5, 19, () => 800)).toBe(0);
+  expect(run(5, 30, (i) => (i < 4 ? 800 : 2))).toBe(0);
+  expect(run(5, 600, () => 40)).toBe(0);
+});
+
+test("an edge is not slow after a period of immediate denials, or for crossing a bucket's bound", () => {
+  const run = newEdge();
+  run(30, 600, () => 1, 600);
+  expect(run(30, 600, () => 249) + run(5, 600, () => 251)).toBe(0);
+});
+
+test("steady traffic with a heavy tail or two modes is never slow", () => {
+  const random = new SeededRandom(1);
+  const pareto = (): number => Math.min(60_000, 10 / random.unit());
+  const bimodal = [0.01, 0.04, 0.05, 0.07, 0.2].map(
+    (share) => () => (random.unit() < share ? 900 : 8),
+  );
+  for (const latency of [pareto, ...bimodal])
+    for (const requests of [20, 60, 600]) expect(newEdge()(300, requests, latency)).toBe(0);
+});
+
+/** Each key names an edge by its two nodes, and each value is its p95. */
+const deepestOf = (edges: Record<string, number>) =>
+  slowViews(
+    Object.entries(edges).map(([id, p95Ms]) => ({
+      view: {
+        id,
+        source: id[0],
+        destination: id[1],
+        figures: { p95Ms, requests: 100 },
+      } as EdgeView,
+      title: id,
+      baselineP95Ms: 10,
+    })),
+  ).map(({ slow }) => slow?.deepest);
+
+test("the deepest slow edge ends a chain, unless it is too small a part or in a cycle", () => {
+  expect(deepestOf({ ab: 900, bc: 900, bx: 200, cd: 900 })).toEqual(["cd", "cd", "bx", "cd"]);
+  expect(deepestOf({ ab: 9_000, bc: 200 })).toEqual(["ab", "bc"]);
+  expect(deepestOf({ ab: 900, ba: 900 })).toEqual(["ab", "ba"]);
+});

@@ -1,0 +1,92 @@
+// Learns each edge's usual latency from the whole mesh's minutes, and compares a window with it
+// (ADR 133). A baseline is a histogram that decays over about an hour of traffic. It skips slow
+// minutes, so a lasting slowness does not become its own baseline. It is empty after a restart.
+import { HISTOGRAM_BOUNDS } from "../../agent/api/session/edges.ts";
+import { quantileOf } from "./edge-figures.ts";
+import { FIELD, FIELDS } from "./edge-record.ts";
+
+/** At about 500 bytes each. */
+export const BASELINES_MAX = 20_000;
+/** A request is slow beyond the first bucket bound that exceeds the baseline's p95 by both of these. */
+const SLOW_FACTOR = 2;
+const SLOW_EXTRA_MS = 50;
+/** More slow requests than this share move the window's p95 beyond that bound. */
+const SLOW_SHARE = 0.05;
+/** Standard deviations by which they must exceed that share. */
+const SHARE_MARGIN = 4;
+const WINDOW_REQUESTS_MIN = 20;
+const BASELINE_REQUESTS_MIN = 30;
+/** Standard errors in a two-proportion z-test: to report a window, and to skip a minute. */
+const Z_TO_REPORT = 5;
+const Z_TO_SKIP = 2;
+const DECAY = 59 / 60;
+/** After this many slow minutes in a row, the new latency is the baseline. */
+export const SLOW_MINUTES_MAX = 360;
+const IDLE_MINUTES_MAX = 1_440;
+
+interface Baseline {
+  /** FIELDS numbers. */
+  readonly sum: Float64Array;
+  slowMinutes: number;
+  lastMinute: number;
+}
+
+export class LatencyBaselines {
+  /** The last minute that learn() has received. */
+  minute = -1;
+  readonly #edges = new Map<string, Baseline>();
+
+  /** `sums` has FIELDS numbers for each edge id. A repeated minute is ignored. */
+  learn(minute: number, sums: Iterable<readonly [string, Float64Array]>): void {
+    if (minute === this.minute) return;
+    this.minute = minute;
+    for (const [id, { lastMinute }] of this.#edges)
+      if (Math.abs(minute - lastMinute) > IDLE_MINUTES_MAX) this.#edges.delete(id);
+    for (const [id, sum] of sums) {
+      // Errors and denials are often immediate, so the recovery would look like a slowdown.
+      const errors = (sum[FIELD.failed] ?? 0) + (sum[FIELD.refused] ?? 0);
+      if (errors >= countFrom(sum, 0) / 2) continue;
+      const baseline = this.#edges.get(id);
+      if (baseline !== undefined) update(baseline, sum, minute);
+      else if (this.#edges.size < BASELINES_MAX)
+        this.#edges.set(id, { sum: sum.slice(), slowMinutes: 0, lastMinute: minute });
+    }
+  }
+
+  /** Returns the baseline's p95 in milliseconds if the window `sum` is slow, and otherwise undefined. */
+  exceededP95Ms(id: string, sum: Float64Array): number | undefined {
+    const past = this.#edges.get(id)?.sum;
+    const requests = countFrom(sum, 0);
+    if (past === undefined || requests < WINDOW_REQUESTS_MIN) return undefined;
+    const slow = slowRequests(past, sum, Z_TO_REPORT);
+    const allowed = SLOW_SHARE * requests;
+    return slow > allowed + SHARE_MARGIN * Math.sqrt(allowed) ? quantileOf(past, 0.95) : undefined;
+  }
+}
+
+function update(baseline: Baseline, sum: Float64Array, minute: number): void {
+  baseline.lastMinute = minute;
+  const isSlow = slowRequests(baseline.sum, sum, Z_TO_SKIP) > 0;
+  if (isSlow && ++baseline.slowMinutes < SLOW_MINUTES_MAX) return;
+  baseline.slowMinutes = 0;
+  for (let i = 0; i < FIELDS; i++)
+    baseline.sum[i] = (isSlow ? 0 : DECAY) * (baseline.sum[i] as number) + (sum[i] as number);
+}
+
+/** The number of slow requests in `now`. 0 if chance explains them, given their share in `past`. */
+function slowRequests(past: Float64Array, now: Float64Array, z: number): number {
+  const p95Ms = quantileOf(past, 0.95) ?? 0;
+  const limitMs = Math.max(SLOW_FACTOR * p95Ms, p95Ms + SLOW_EXTRA_MS);
+  const bucket = HISTOGRAM_BOUNDS.findIndex((bound) => bound >= limitMs) + 1;
+  const [allPast, allNow] = [countFrom(past, 0), countFrom(now, 0)];
+  if (bucket === 0 || allPast < BASELINE_REQUESTS_MIN) return 0;
+  const [slowPast, slowNow] = [countFrom(past, bucket), countFrom(now, bucket)];
+  const pooled = (slowPast + slowNow) / (allPast + allNow);
+  const error = Math.sqrt(pooled * (1 - pooled) * (1 / allPast + 1 / allNow));
+  const excess = slowNow / allNow - SLOW_FACTOR * (slowPast / allPast);
+  return excess > z * error ? slowNow : 0;
+}
+
+/** The requests in this latency bucket and all slower ones. */
+const countFrom = (sum: Float64Array, bucket: number): number =>
+  sum.subarray(FIELD.latencies + bucket).reduce((all, count) => all + count, 0);
