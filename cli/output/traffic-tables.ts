@@ -235,7 +235,7 @@ export function msText(ms: number | undefined): string {
 const decimal = (value: number): string => (value > 0 && value < 0.05 ? "<0.1" : inDigits(value));
 
 const inDigits = (value: number): string =>
-  value >= 100 || value === 0 ? String(Math.round(value)) : value.toFixed(1);
+  value >= 99.95 || value === 0 ? String(Math.round(value)) : value.toFixed(1);
 
 function bytesText(bytes: number): string {
   if (bytes < 1_000) return `${Math.round(bytes)} B`;

@@ -74,7 +74,7 @@ function isKnown({ service, by, name }: RowKey, facts: MeshIndex): boolean {
   if (by === "route")
     return BUILT_IN_ROUTES.includes(name) || titlesOf(facts).has(name.split(":", 1)[0] ?? "");
   // Agents compile and resolve the endpoints of a ServiceEntry, so the catalog may lack them.
-  if (!service.endsWith(".mesh")) return /^[\w.:[\]-]+$/.test(name);
+  if (!service.endsWith(".mesh")) return /^[\w.:/[\]-]+$/.test(name);
   const endpoints = facts.endpointsOf(service);
   if (by === "endpoint") return endpointsByName(endpoints).has(name);
   return name === UNKNOWN || versionsOf(endpoints).has(name);

@@ -101,6 +101,10 @@ function underDeno(runtime: string): void {
     expect(suite("observability/telemetry")).toBe(5);
   });
 
+  test("`stat` shows a canary, and a tap shows the phases of both agents", () => {
+    expect(suite("observability/latency", "^(stat|a tap)")).toBe(2);
+  });
+
   test("Wasm and Lua plug-ins are delivered, survive a restart, and are stopped at their limits", () => {
     expect(suite("security/plugins", "^plug-ins (are installed|restart|that loop)")).toBe(3);
   });

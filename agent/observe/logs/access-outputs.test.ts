@@ -147,6 +147,23 @@ test("filters choose by status, duration and caller, and an absent attribute mat
   }
 });
 
+test("Envoy's time points and a request's phases are logged", () => {
+  const accessLogFormat = "%COMMON_DURATION(US_TX_BEG:DS_RX_END)% %COMMON_DURATION(DS_RX_END:US_RX_BEG)% %COMMON_DURATION(US_RX_BEG:DS_TX_END:us)% %COMMON_DURATION(DS_TX_END:DS_RX_BEG)% %UPSTREAM_CONNECTION_POOL_READY_DURATION% %IRONMESH_APP_DURATION%";
+  const { mesh, app, accessLog, lines } = logged(meshConfig({ ...STDOUT, accessLogFormat }));
+  app.response = "";
+  const client = mesh.dial("server.default.mesh", 80);
+  client.send(bytesOfLatin1("POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 2\r\n\r\na"));
+  mesh.clock.pass(150);
+  client.send(bytesOfLatin1("b"));
+  mesh.clock.pass(280);
+  app.send("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n");
+  mesh.clock.pass(350);
+  app.send("x");
+  mesh.clock.pass(100);
+  accessLog.flush();
+  expect(lines().at(-1)).toMatch(/^1\d\d 2\d\d 3\d{5} - \d 4\d\d\b/);
+});
+
 test("the durations of a request, its response and their transfer are logged in milliseconds", () => {
   const accessLogFormat =
     "%REQUEST_DURATION% %RESPONSE_DURATION% %RESPONSE_TX_DURATION% %DURATION%";

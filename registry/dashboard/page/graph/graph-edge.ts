@@ -60,7 +60,7 @@ const labelOf = ({ health, figures, problem, slow }: EdgeView): string => {
   if (health === "idle") return "no traffic";
   if (problem !== undefined && health === "failing")
     return `✕ ${shortened(problem.split(",")[0] ?? "", 20)}`;
-  if (slow !== undefined) return `${rateText(figures)} · slow: ${msText(figures.p95Ms)}`;
+  if (slow && figures.p95Ms) return `slow: p95 ${msText(figures.p95Ms)}`;
   if (health === "degraded" && figures.refusedRatio)
     // The label has space for only one of the two ratios.
     return `${rateText(figures)} · ${refusedText(figures)} refused`;

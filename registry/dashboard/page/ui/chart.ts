@@ -71,7 +71,7 @@ export class Chart {
       ({ atMs }) => (atMs - (atMs % series.stepMs)) / 1_000,
     );
     this.#marks = [...steps]
-      .filter(([at]) => at >= span[0] && at <= span[1])
+      .filter(([at]) => at + series.stepMs / 1_000 > span[0] && at <= span[1])
       .map(([at, changes]) => ({
         at,
         title: changes.map(({ version, lines }) => `version ${version}: ${lines[0]}`).join("\n"),
@@ -104,7 +104,7 @@ export class Chart {
   #drawMarks(plot: uPlot): void {
     const marks = this.#marks.map(({ at, title }) => {
       const mark = h("span", { class: "change-mark", title });
-      mark.style.left = `${plot.valToPos(at, "x")}px`;
+      mark.style.left = `${Math.max(0, plot.valToPos(at, "x"))}px`;
       return mark;
     });
     this.#markLayer.replaceChildren(...marks);

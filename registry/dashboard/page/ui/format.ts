@@ -3,7 +3,7 @@ import type { EdgeView, Figures, Health, NodeView } from "../../../../agent/api/
 
 export const decimal = (value: number): string => {
   if (value > 0 && value < 0.05) return "<0.1";
-  return value >= 100 || value === 0 ? String(Math.round(value)) : value.toFixed(1);
+  return value >= 99.95 || value === 0 ? String(Math.round(value)) : value.toFixed(1);
 };
 
 export function bytesText(bytes: number): string {
