@@ -19,14 +19,8 @@ import {
   statusesShareOf,
 } from "./push/mesh-sessions.ts";
 import { usageQuery } from "./quota/quotas.ts";
-
-
 import { callsQuery, callsShareOf } from "./replay/host-records.ts";
-
-
 import { breakdownQuery, breakdownShareOf } from "./traffic/breakdown-view.ts";
-
-
 import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
 
 type RoutesDeps = Omit<Parameters<typeof createApp>[0], "backupRoutes"> &
@@ -60,8 +54,8 @@ function topicsOf(deps: RoutesDeps) {
     capabilities: async () => capabilitiesShareOf(hub),
     traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
     quotas: topic(usageQuery, (query) => quotas.usageHere(query)),
-    calls: topic(callsQuery, (hosts ) => callsShareOf(hub, hosts)),
+    calls: topic(callsQuery, (hosts) => callsShareOf(hub, hosts)),
     breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
-    minute: topic(minuteQuery, (minute ) => traffic.minute(minute)),
+    minute: topic(minuteQuery, (minute) => traffic.minute(minute)),
   };
 }

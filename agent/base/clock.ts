@@ -5,6 +5,8 @@
 export interface Clock {
   /** Monotonic milliseconds with a fraction; cheap enough for every request. */
   nowMs(): number;
+  /** Present if nowMs() advances only between iterations of an event loop. It reads the same clock anew. */
+  preciseMs?(): number;
   /** Milliseconds since the Unix epoch, for certificates, logs and traces. */
   wallMs(): number;
 }

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
 import { ReportingMesh } from "../support/server/reporting-mesh.ts";
-import { openBrowser } from "../support/telemetry/browser.ts";
+import { crowdedCells, openBrowser } from "../support/telemetry/browser.ts";
 
 const DAY = { from: "2026-12-23T14:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
 const listener = (user: string, program: string, port: number, more: object = {}) => ({
@@ -72,6 +72,7 @@ test("the dashboard shows the CLI's proposal with its evidence, to operators onl
   expect(await page.locator(".proposal").innerText()).toContain("memcached at TCP 11211");
   const { yaml } = (await mesh.request<ProposalView>("GET", "/v1/adoption/proposal")).body;
   expect(await page.locator(".proposal pre").textContent()).toBe(yaml);
+  expect(await crowdedCells(page)).toEqual([]);
   const directory = process.env["IRONMESH_SCREENSHOTS"];
   if (directory !== undefined) await page.screenshot({ path: `${directory}/proposal.png` });
   // The dashboard picks up new observations, and escapes HTML in strings that a host reported.

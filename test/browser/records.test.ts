@@ -12,7 +12,7 @@ import { QUOTA_PATH } from "../../agent/api/session/session.ts";
 import { meshctl } from "../support/base/cli-terminal.ts";
 import { addAbsentHosts, route, viewedMesh } from "../support/server/dashboard-mesh.ts";
 import { type ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
-import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
+import { type Browser, crowdedCells, openBrowser } from "../support/telemetry/browser.ts";
 
 const SCREENSHOTS = process.env["IRONMESH_SCREENSHOTS"];
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-records-"));
@@ -56,12 +56,14 @@ async function checkView(name: string): Promise<void> {
     "axe.run({ preload: false }).then((all) => all.violations.map((one) => one.id + one.nodes[0].html))",
   );
   expect([name, violations]).toEqual([name, []]);
+  expect(await crowdedCells(page)).toEqual([]);
   if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${name}.png` });
   await page.setViewportSize({ width: 390, height: 1_100 });
   await page.emulateMedia({ colorScheme: "dark" });
   if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${name}-phone.png` });
   const overflow = await main().evaluate((one) => one.scrollWidth - one.clientWidth);
   expect([name, overflow]).toEqual([name, 0]);
+  expect(await crowdedCells(page)).toEqual([]);
   await page.setViewportSize({ width: 1_440, height: 860 });
   await page.emulateMedia({ colorScheme: "light" });
 }

@@ -148,7 +148,8 @@ test("filters choose by status, duration and caller, and an absent attribute mat
 });
 
 test("Envoy's time points and a request's phases are logged", () => {
-  const accessLogFormat = "%COMMON_DURATION(US_TX_BEG:DS_RX_END)% %COMMON_DURATION(DS_RX_END:US_RX_BEG)% %COMMON_DURATION(US_RX_BEG:DS_TX_END:us)% %COMMON_DURATION(DS_TX_END:DS_RX_BEG)% %UPSTREAM_CONNECTION_POOL_READY_DURATION% %IRONMESH_APP_DURATION%";
+  const accessLogFormat =
+    "%COMMON_DURATION(US_TX_BEG:DS_RX_END)% %COMMON_DURATION(DS_RX_END:US_RX_BEG)% %COMMON_DURATION(US_RX_BEG:DS_TX_END:us)% %COMMON_DURATION(DS_TX_END:DS_RX_BEG)% %UPSTREAM_CONNECTION_POOL_READY_DURATION% %IRONMESH_APP_DURATION%";
   const { mesh, app, accessLog, lines } = logged(meshConfig({ ...STDOUT, accessLogFormat }));
   app.response = "";
   const client = mesh.dial("server.default.mesh", 80);

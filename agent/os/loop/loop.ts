@@ -202,7 +202,7 @@ export class Loop implements Clock {
   constructor({ usesUring = true }: LoopOptions = {}) {
     this.#epoll = this.libc.epoll_create1(0x8_0000);
     this.#clockOffsetMs = this.#kernelMs() - performance.now();
-    this.#now = this.#clockMs();
+    this.#now = this.preciseMs();
     this.libc.prctl(PR_SET_TIMERSLACK, 1, 0, 0, 0); // otherwise a poll delay would last up to 50 us longer
     if (usesUring) this.batch = IoBatch.open(this.arena, BATCH_AT, this.libc, this.errno);
     this.wheel = new TimerWheel(() => this.#now);
@@ -228,7 +228,7 @@ export class Loop implements Clock {
     const word = ARGUMENTS_AT >> 2;
     return ((words[word] as number) >>> 0) * 1_000 + (words[word + 2] as number) / 1_000_000;
   }
-  #clockMs(): number {
+  preciseMs(): number {
     return performance.now() + this.#clockOffsetMs;
   }
   wallMs(): number {
@@ -346,7 +346,7 @@ export class Loop implements Clock {
   async start(): Promise<void> {
     this.#runtimeEpoll = await findRuntimeEpoll();
     this.#control(EPOLL_CTL_ADD, this.#runtimeEpoll, EPOLLIN);
-    this.#quietSince = this.#clockMs();
+    this.#quietSince = this.preciseMs();
     addEventListener("message", this.#onMessage);
     this.yieldSoon(); // for messages that arrived before this listener was added
     setImmediate(this.#iterate);
@@ -365,7 +365,7 @@ export class Loop implements Clock {
 
   readonly #iterate = (): void => {
     if (this.#isStopped) return;
-    this.#now = this.#clockMs();
+    this.#now = this.preciseMs();
     const { tickMs, slackMs } = this.#tick;
     const returnByMs = this.#now + tickMs;
     for (;;) {
@@ -451,7 +451,7 @@ export class Loop implements Clock {
       const sleepMs = Math.max(0, Math.ceil(dueMs - this.#now));
       const waitMs = this.#timer?.timeoutFor(this.#now, sleepMs) ?? sleepMs;
       const count = libc.epoll_wait(this.#epoll, events, EVENTS_MAX, waitMs);
-      this.#now = this.#clockMs();
+      this.#now = this.preciseMs();
       if (upkeep !== undefined && this.#now >= upkeep.dueMs) {
         upkeep.run();
         if (upkeep.dueMs === Number.POSITIVE_INFINITY) {

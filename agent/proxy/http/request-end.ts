@@ -45,8 +45,7 @@ export function endRequest(
     metrics.counter("ironmesh_route_requests_total", labels).add();
   }
   if (!isLogged) return;
-  exchange.timing?.update(nowMs);
-  const durationMs = nowMs - exchange.startMs;
+  const durationMs = (exchange.timing?.update() ?? nowMs) - exchange.startMs;
   const call = new EndedCall(exchange, downstream, handler, family.traffic, durationMs, clock);
   accessLog.tags?.request(family.traffic, call, exchange.requestBytes, exchange.responseBytes);
   accessLog.ended(call);

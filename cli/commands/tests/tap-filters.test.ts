@@ -158,7 +158,9 @@ test.each([
 
 test("a tap line has both identities, or the address or service of an end without one", async () => {
   const lines = [...(await tap("server")), ...(await tap("client"))];
-  expect(lines.map((line) => line.replace(/ (\w+=)?[\d.]+ms/g, "").replace(/9:\d+/, "9:PORT"))).toEqual([
+  expect(
+    lines.map((line) => line.replace(/ (\w+=)?[\d.]+ms/g, "").replace(/9:\d+/, "9:PORT")),
+  ).toEqual([
     "server-vm default/client -> default/server GET /ok 200",
     "server-vm default/client -> default/server GET /missing 404",
     "server-vm 10.0.0.9:PORT -> default/server GET /plain 200",

@@ -82,7 +82,8 @@ const TAGS = [
   ...["upstream.request_attempt_count", "response.code >= 500", "response.code / 100"],
   "response.code < 400 ? 'good' : 'bad'",
 ];
-const DURATIONS = "%REQUEST_DURATION% %RESPONSE_DURATION% %RESPONSE_TX_DURATION% %DURATION% %COMMON_DURATION(US_TX_BEG:DS_RX_END)% %COMMON_DURATION(DS_RX_END:US_RX_BEG)% %COMMON_DURATION(US_RX_BEG:DS_TX_END:us)% %COMMON_DURATION(DS_TX_END:DS_RX_BEG)% %UPSTREAM_CONNECTION_POOL_READY_DURATION%";
+const DURATIONS =
+  "%REQUEST_DURATION% %RESPONSE_DURATION% %RESPONSE_TX_DURATION% %DURATION% %COMMON_DURATION(US_TX_BEG:DS_RX_END)% %COMMON_DURATION(DS_RX_END:US_RX_BEG)% %COMMON_DURATION(US_RX_BEG:DS_TX_END:us)% %COMMON_DURATION(DS_TX_END:DS_RX_BEG)% %UPSTREAM_CONNECTION_POOL_READY_DURATION%";
 
 const typed = (type: string, fields: object = {}) => ({
   name: type,
@@ -245,6 +246,11 @@ test("Envoy measures the durations between the events that access-outputs.test.t
   ]);
   expect(responseMs + transferMs).toBeLessThanOrEqual(durationMs);
   const [uploadMs = 0, waitMs = 0, transferUs = 0, backwards, poolMs = 0] = logged.slice(4);
-  expect([uploadMs >= 95, waitMs >= 195, transferUs >= 295_000, poolMs <= requestMs - 95]).not.toContain(false);
+  expect([
+    uploadMs >= 95,
+    waitMs >= 195,
+    transferUs >= 295_000,
+    poolMs <= requestMs - 95,
+  ]).not.toContain(false);
   expect(backwards).toBeNaN();
 });

@@ -18,7 +18,7 @@ import type { Stream } from "../../../base/net/net.ts";
 export class RequestTiming {
   /** When the last attempt got its connection. */
   sentMs: number | undefined;
-  readonly #clock: Pick<Clock, "nowMs">;
+  readonly #clock: Pick<Clock, "nowMs" | "preciseMs">;
   readonly #durations = zeroDurations();
   #phase: Phase = "queue";
   #sinceMs: number;
@@ -28,7 +28,7 @@ export class RequestTiming {
   #upstream: Stream | undefined;
   #hasReport = false;
 
-  constructor(clock: Pick<Clock, "nowMs">, startMs: number) {
+  constructor(clock: Pick<Clock, "nowMs" | "preciseMs">, startMs: number) {
     this.#clock = clock;
     this.#sinceMs = startMs;
   }
@@ -44,10 +44,12 @@ export class RequestTiming {
     return Math.round(this.#durations[phase] * STEPS_PER_MS) / STEPS_PER_MS;
   }
 
-  /** Adds the time since the last call to the current phase. */
-  update(nowMs = this.#clock.nowMs()): void {
+  /** Adds the time since the last call to the current phase, and returns the current time. */
+  update(): number {
+    const nowMs = this.#clock.preciseMs?.() ?? this.#clock.nowMs(); // a plug-in runs within one iteration
     this.#durations[this.#isInPlugins ? "plugins" : this.#phase] += nowMs - this.#sinceMs;
     this.#sinceMs = nowMs;
+    return nowMs;
   }
 
   enter(phase: Phase): void {
