@@ -54,8 +54,8 @@ function topicsOf(deps: RoutesDeps) {
     capabilities: async () => capabilitiesShareOf(hub),
     traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
     quotas: topic(usageQuery, (query) => quotas.usageHere(query)),
-    calls: topic(callsQuery, (hosts) => callsShareOf(hub, hosts)),
+    calls: topic(callsQuery, ({ hosts }) => callsShareOf(hub, hosts)),
     breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
-    minute: topic(minuteQuery, (minute) => traffic.minute(minute)),
+    minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
   };
 }
