@@ -109,6 +109,7 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
   ["Telemetry", overriding(9, { value: "'a'" }), "spec.metrics"],
   ["Telemetry", overriding(32, { operation: "REMOVE" }, 2)],
   ["Telemetry", overriding(32, { operation: "REMOVE" }, 3), "spec.metrics"],
+  ["PolicyTest", "{cases: [{from: bank/web, to: api, expect: DENY}]}"],
   [
     "ReferenceGrant",
     '{from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: bank}], to: [{group: "", kind: Service}]}',
