@@ -147,11 +147,6 @@ export class DataPlane implements ProxyContext {
     this.apps.refresh((_, current) =>
       ports.get(current.name) === current.settings ? current : undefined,
     );
-    this.reauthorize();
-  }
-
-  /** Checks all open connections against the snapshot, which also keeps them in the call record. */
-  reauthorize(): void {
     for (const connection of this.context.open.all()) connection.onSnapshotChanged();
   }
 

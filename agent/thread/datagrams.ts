@@ -21,8 +21,6 @@ export interface ThreadDatagrams {
   renewed(identities: ReadonlySet<string>): void;
   /** Offers keys from another thread to the sessions of this one. */
   rekey(rekey: SessionRekey): void;
-  /** See DataPlane.reauthorize(). */
-  reauthorize(): void;
   hostsChanged(): void;
   /** Number of sessions accepted from peers. */
   readonly accepted: number;
@@ -71,7 +69,6 @@ export function startDatagrams(
     },
     renewed: (identities) => udp.onCertificatesRenewed(identities),
     rekey: (rekey) => void udp.rekey(rekey),
-    reauthorize: () => udp.swap(),
     hostsChanged: () => udp.hostsChanged(),
     get accepted() {
       return udp.accepted;

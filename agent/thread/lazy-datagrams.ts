@@ -94,9 +94,6 @@ export class LazyDatagrams {
   rekey(rekey: SessionRekey): void {
     this.#udp.value?.rekey(rekey);
   }
-  reauthorize(): void {
-    this.#udp.value?.reauthorize();
-  }
   hostsChanged(): void {
     this.#udp.value?.hostsChanged();
   }

@@ -181,13 +181,12 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
 const OPEN_SCAN_INTERVAL_MS = 60_000;
 
 /** An open connection counts as seen now, however long ago it began. */
-function callReader({ loop, plane, datagrams }: MessageDeps) {
+function callReader({ loop, plane }: MessageDeps) {
   let scannedMs = loop.nowMs();
   return () => {
     if (loop.nowMs() - scannedMs >= OPEN_SCAN_INTERVAL_MS) {
       scannedMs = loop.nowMs();
-      plane.reauthorize();
-      datagrams.reauthorize();
+      for (const connection of plane.context.open.all()) connection.recordOpen?.();
     }
     return plane.calls.read();
   };

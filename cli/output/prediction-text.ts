@@ -3,14 +3,17 @@ import type { PredictedEffect, Prediction } from "../../agent/api/operator/predi
 import { UNKNOWN } from "../../agent/api/session/edges.ts";
 import { unreachable } from "../../agent/base/assert.ts";
 
+const EFFECTS_PRINTED_MAX = 40;
+
 /** Returns one line for each effect and gap. Empty if no call was recorded and nothing is missing. */
 export function predictionLines(prediction: Prediction | undefined): string[] {
   if (prediction === undefined) return [];
-  const { effects, omitted, replayed, gaps, overMs = 0 } = prediction;
+  const { effects, replayed, gaps, overMs = 0 } = prediction;
+  const omitted = prediction.omitted + Math.max(0, effects.length - EFFECTS_PRINTED_MAX);
   const isUnchanged = effects.length === 0 && replayed > 0;
   return [
-    ...effects.map(effectLine),
-    ...(omitted > 0 ? [`and ${omitted} smaller effects`] : []),
+    ...effects.slice(0, EFFECTS_PRINTED_MAX).map(effectLine),
+    ...(omitted > 0 ? [`and ${omitted} more effects: see \`-o json\``] : []),
     ...(isUnchanged
       ? [
           `no recorded call changes its access or route (${replayed} distinct, from the last ${period(overMs)})`,
@@ -23,7 +26,8 @@ export function predictionLines(prediction: Prediction | undefined): string[] {
 function effectLine(effect: PredictedEffect): string {
   const { kind, service, workload, port, share, to, requests, reason } = effect;
   const caller = callerName(effect.caller);
-  const called = service === UNKNOWN ? `${shortName(workload ?? "")}:${port}` : shortName(service);
+  const called =
+    service === UNKNOWN ? `${shortName(workload ?? "external")}:${port}` : shortName(service);
   const details = [...requests, rateText(effect)].join(", ") + (reason ? ` (${reason})` : "");
   const edge = `${caller} -> ${called}, ${details}`;
   switch (kind) {

@@ -46,8 +46,11 @@ export class HostReplay {
 
   /** False if the host could not make or receive the call. Its entry is then outdated or forged. */
   has(connection: KnownConnection): boolean {
-    if (connection.side !== "outbound") return this.calledPort(connection) !== undefined;
-    return this.#client(connection)?.identity === (connection.caller ?? "");
+    const { side, caller = "", service } = connection;
+    if (side === "outbound") return this.#client(connection)?.identity === caller;
+    const backed = this.calledPort(connection)?.port.services;
+    if (service === undefined) return backed !== undefined;
+    return backed?.some((one) => one.service === this.#services.get(service)) === true;
   }
 
   /** Undefined for an outbound call, and for a port that the host does not serve. */

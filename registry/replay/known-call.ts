@@ -25,8 +25,11 @@ export function some<T>(items: readonly T[], test: (item: T) => Truth): Truth {
   return found;
 }
 
-export const every = <T>(items: readonly T[], test: (item: T) => Truth): Truth =>
-  not(some(items, (item) => not(test(item))));
+export function every<T>(items: readonly T[], test: (item: T) => Truth): Truth {
+  let found: Truth = true;
+  for (let i = 0; i < items.length && found !== false; i++) found = and(found, test(items[i] as T));
+  return found;
+}
 
 export interface KnownConnection extends ConnectionAttributes {
   /** The change may give the client another identity, or none. */
@@ -44,6 +47,15 @@ export interface PathPattern {
 /** No pattern has this character, so only a wildcard matches it. */
 const ANY_ID = "\0";
 
+/** Each call is replayed several times in a row. */
+let latest = { template: "", path: "" };
+
+function withAnyId(template: string): string {
+  if (template !== latest.template)
+    latest = { template, path: template.split(ID_SEGMENT).join(ANY_ID) };
+  return latest.path;
+}
+
 /** As a RequestView, it has no header, query or token. */
 export class KnownRequest implements RequestView {
   readonly recorded: RequestAttributes;
@@ -55,14 +67,16 @@ export class KnownRequest implements RequestView {
   readonly isExact: boolean;
   /** The rules that may find a token in the request. */
   readonly tokenRules: readonly TokenRule[];
+  readonly #firstId: number;
   #segments: readonly string[] | undefined;
 
   constructor(recorded: RequestAttributes, tokenRules: readonly TokenRule[] = []) {
     this.recorded = recorded;
     this.method = recorded.method ?? "";
-    this.path = recorded.path?.replaceAll(ID_SEGMENT, ANY_ID) ?? "/";
+    this.path = withAnyId(recorded.path ?? "/");
     this.authority = recorded.authority ?? "";
     this.scheme = recorded.scheme ?? "";
+    this.#firstId = this.path.indexOf(ANY_ID);
     this.isExact = this.path === recorded.path;
     this.tokenRules = tokenRules.filter(({ from }) =>
       from.some(({ is, name }) =>
@@ -101,6 +115,9 @@ export class KnownRequest implements RequestView {
     if (this.recorded.path === undefined)
       return (pattern.tail === "" && "/".startsWith(pattern.head)) || "the path";
     if (matches(this.path)) return true;
+    // A prefix that ends before the first id is decided.
+    if (!pattern.tail && pattern.head.length <= this.#firstId && !pattern.head.includes("{"))
+      return false;
     return !this.isExact && matches(this.#closestTo(pattern)) && "an id in the path";
   }
 

@@ -12,7 +12,7 @@ import type { InboundPort, LocalWorkload } from "../../agent/policy/local-worklo
 import { isInScope, type PolicyScope } from "../../agent/policy/policy-scope.ts";
 import { type KnownConnection, KnownRequest, some, type Truth } from "./known-call.ts";
 import { certain, dependsOn, type Outcome } from "./outcome.ts";
-import { IDENTITY, type ReplayInput, ruleTruth } from "./rule-truth.ts";
+import { IDENTITY, type ReplayInput, rulesForClient, ruleTruth } from "./rule-truth.ts";
 
 export interface CalledPort {
   readonly workload: LocalWorkload;
@@ -111,7 +111,7 @@ function evaluate(
     )
     .map(({ policy, rules }) => {
       const unknownRules: AuthorizationRule[] = [];
-      const truth = some(rules, (rule) => {
+      const truth = some(rulesForClient(rules, input), (rule) => {
         const found = ruleTruth(rule, input, action);
         if (typeof found === "string") unknownRules.push(rule);
         return found;

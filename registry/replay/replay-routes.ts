@@ -2,9 +2,10 @@
 // known if all routes that may take the call lead to the same destinations.
 import { isSameJson } from "../../agent/base/same-json.ts";
 import { routeIn, tcpRouteIn } from "../../agent/policy/lookup/match-route.ts";
+import { headerReader, type RequestView } from "../../agent/policy/request-view.ts";
 import type { Destination, HttpMatch, HttpRoute, TcpRoute } from "../../agent/policy/routing.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import { and, every, type KnownConnection, KnownRequest, some, type Truth } from "./known-call.ts";
+import { every, type KnownConnection, type KnownRequest, some, type Truth } from "./known-call.ts";
 import { certain, dependsOn, isSameTarget, type Outcome, type OutcomePart } from "./outcome.ts";
 
 export const NO_ROUTE = certain("unroutable", "no route matches");
@@ -16,7 +17,8 @@ export const replayHttpRoutes = (
 ): Outcome =>
   firstMatch(
     routes,
-    (route) => some(route.matches, (match) => matchTruth(route, match, request)),
+    (route) =>
+      some(route.matches, (match) => every(testsOf(route, match), (test) => test(request))),
     (route) => actionOutcome(snapshot, route),
     NO_ROUTE,
   );
@@ -71,28 +73,36 @@ function firstMatch<Route extends HttpRoute | TcpRoute>(
   return other === undefined ? last : dependsOn(other.attribute, [possible, last]);
 }
 
-function matchTruth(route: HttpRoute, match: HttpMatch, request: KnownRequest): Truth {
+type Test = (request: KnownRequest) => Truth;
+const matchTests = new WeakMap<HttpMatch, readonly Test[]>();
+
+/** Splits a match into one test for each condition. Each runs a route with only that condition. */
+function testsOf(route: HttpRoute, match: HttpMatch): readonly Test[] {
+  const cached = matchTests.get(match);
+  if (cached !== undefined) return cached;
   const { uri, ignoreUriCase, headers = [], withoutHeaders = [], ...rest } = match;
-  const matches = (part: HttpMatch, view = request): boolean =>
-    routeIn([{ ...route, matches: [part] }], view) !== undefined;
-  const path = pathTruth(match, request, (one) =>
-    matches({ uri, ignoreUriCase }, new KnownRequest({ path: one })),
-  );
-  if (path === false) return false;
-  const header = (name: string, part: HttpMatch): Truth =>
-    request.mayHaveHeader(name) ? `the header ${name}` : matches(part);
-  const truths = [
-    every(headers, (one) => header(one.name, { headers: [one] })),
-    every(withoutHeaders, (one) => header(one.name, { withoutHeaders: [one] })),
-    every(
-      Object.entries(rest),
-      ([name, value]) =>
-        value === undefined ||
-        MISSING[name as keyof typeof rest]?.(request) ||
-        matches({ [name]: value }),
+  const matcherOf = (part: HttpMatch) => {
+    const routes = [{ ...route, matches: [part] }];
+    return (request: RequestView): boolean => routeIn(routes, request) !== undefined;
+  };
+  const testOf = (part: HttpMatch, missing: Test | undefined): Test => {
+    const matches = matcherOf(part);
+    return (request) => missing?.(request) || matches(request);
+  };
+  const header =
+    (name: string): Test =>
+    (request) =>
+      request.mayHaveHeader(name) && `the header ${name}`;
+  const tests = [
+    pathTest(match, matcherOf({ uri, ignoreUriCase })),
+    ...headers.map((one) => testOf({ headers: [one] }, header(one.name))),
+    ...withoutHeaders.map((one) => testOf({ withoutHeaders: [one] }, header(one.name))),
+    ...Object.entries(rest).flatMap(([name, value]) =>
+      value === undefined ? [] : testOf({ [name]: value }, MISSING[name as OtherField]),
     ),
   ];
-  return truths.reduce(and, path);
+  matchTests.set(match, tests);
+  return tests;
 }
 
 type OtherField = Exclude<keyof HttpMatch, "uri" | "ignoreUriCase" | "headers" | "withoutHeaders">;
@@ -111,15 +121,23 @@ const MISSING: Record<OtherField, ((request: KnownRequest) => string | false) | 
   sourceNamespace: undefined,
 };
 
-function pathTruth(
+function pathTest(
   { uri, ignoreUriCase }: HttpMatch,
-  request: KnownRequest,
-  matches: (path: string) => boolean,
-): Truth {
-  if (uri === undefined || uri.is === "present") return true;
-  if (uri.is === "regex") return request.isExact ? matches(request.path) : "the path";
-  const tail = uri.is === "prefix" ? "" : undefined;
-  return request.matchesPath({ head: uri.value, tail, ignoresCase: ignoreUriCase }, matches);
+  matches: (request: RequestView) => boolean,
+): Test {
+  if (uri === undefined || uri.is === "present") return () => true;
+  if (uri.is === "regex") return (request) => (request.isExact ? matches(request) : "the path");
+  const pattern = {
+    head: uri.value,
+    tail: uri.is === "prefix" ? "" : undefined,
+    ignoresCase: ignoreUriCase,
+  };
+  const view = { method: "", path: "", authority: "", scheme: "", ...headerReader([]) };
+  const matchesPath = (path: string): boolean => {
+    view.path = path;
+    return matches(view);
+  };
+  return (request) => request.matchesPath(pattern, matchesPath);
 }
 
 function actionOutcome(snapshot: Snapshot, { action }: HttpRoute): Outcome {

@@ -49,6 +49,23 @@ export function ruleTruth(rule: AuthorizationRule, input: ReplayInput, action: A
   return and(and(from, to), when);
 }
 
+type Rules = readonly AuthorizationRule[];
+const clientRules = new WeakMap<KnownConnection, Map<Rules, Rules>>();
+
+/** Omits the rules for other identities, once for all calls of a connection. */
+export function rulesForClient(rules: Rules, input: ReplayInput): Rules {
+  const cache = clientRules.get(input.connection) ?? new Map<Rules, Rules>();
+  const cached = input.connection.mayChangeIdentity ? rules : cache.get(rules);
+  if (cached !== undefined) return cached;
+  const mayMatch = (source: SourceMatch): boolean =>
+    clausesOf(source).every(
+      ({ reads, match }) => reads !== "source.principal" || !sourceMiss(match, input),
+    );
+  const found = rules.filter(({ from }) => from.length === 0 || from.some(mayMatch));
+  clientRules.set(input.connection, cache.set(rules, found));
+  return found;
+}
+
 type Attribute = ConditionMatch["key"]["is"] | "method" | "host";
 
 /** The attribute that each clause reads. A new clause does not compile without an entry. */

@@ -113,6 +113,10 @@ function underDeno(runtime: string): void {
     expect(suite("traffic/quotas")).toBe(3);
   });
 
+  test("a dry run replays the calls that agents recorded", () => {
+    expect(suite("security/replay")).toBe(2);
+  });
+
   test("an agent shuts down cleanly and reports a port that it cannot bind", () => {
     expect(suite("lifecycle/start-and-stop")).toBeGreaterThanOrEqual(5);
   });

@@ -69,7 +69,9 @@ export class CallRecorder {
     if (known !== undefined) return known;
     const source = isFull ? undefined : recorded(given.source);
     const destination = isFull ? undefined : recorded(given.destination);
-    const [owner, tenant] = [caller ?? source ?? workload, namespaceOf(caller) ?? ""];
+    // The external clients of a gateway count as one, because they have any number of addresses.
+    const owner = (isPlaintext ? source : caller) ?? workload;
+    const tenant = namespaceOf(caller) ?? "";
     if (caller !== undefined && !RECORDED_IDENTITY.test(caller)) return undefined;
     if (!this.#groupQuota.hasCapacityFor(owner, tenant)) return undefined;
     this.#groupQuota.take(owner, 1, tenant);
@@ -150,6 +152,8 @@ export class CallRecorder {
 
   #expireGroup(group: GroupCounters, oldestMs: number): void {
     const { requests, owner, tenant } = group;
+    // Only the start of a flow is recorded, and it may last for weeks.
+    if (group.connection.protocol === "udp") return;
     for (const [hash, { lastMs }] of requests)
       if (lastMs < oldestMs && requests.delete(hash)) this.#requestQuota.take(owner, -1, tenant);
     if (group.rest !== undefined && group.rest.lastMs < oldestMs) group.rest = undefined;

@@ -45,6 +45,8 @@ export interface OpenConnection {
    * Called after a snapshot change. Closes the connection if the new snapshot does not allow it.
    */
   onSnapshotChanged(): void;
+  /** Renews the entry of an inbound TCP connection in the call record. Never closes it. */
+  recordOpen?(): void;
   /**
    * Called when a host goes down or recovers. Work that waits for a dead host picks another one.
    */

@@ -368,6 +368,11 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     if (this.#hooks.reauthorize?.() === false) this.cut();
   }
 
+  /** Each authorization of a connection records it. */
+  recordOpen(): void {
+    this.#hooks.reauthorize?.();
+  }
+
   endIdle(): number {
     return Number.POSITIVE_INFINITY;
   }

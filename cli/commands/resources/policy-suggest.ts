@@ -24,8 +24,8 @@ export const addPolicySuggest: AddCommand = (policy, cli) => {
     .description(
       "Prints one AuthorizationPolicy for each workload, which allows only the calls that its agents recorded and that are allowed now. Comments list the existing rules that no recorded call used. Paths and addresses need the tap role.",
     )
-    .argument("[workload]", "only workloads with this name")
-    .option("-n, --namespace <name>", "only workloads of this namespace")
+    .argument("[workload]", "show only workloads with this name")
+    .option("-n, --namespace <name>", "show only workloads of this namespace")
     .action((workload: string | undefined, options: SuggestOptions) =>
       suggest(cli, workload, options),
     );

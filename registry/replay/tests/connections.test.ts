@@ -1,0 +1,63 @@
+// Compares replay with the data path for UDP flows, TCP routes and a gateway's TLS servers.
+import { expect, test } from "bun:test";
+import { gateway, route, TO_GATEWAY, to } from "../../../test/support/gateway/gateway-api-yaml.ts";
+import { GatewayMesh, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
+import { UdpGateway } from "../../../test/support/gateway/udp-gateway.ts";
+import { DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
+import { LastCall, passesInReplay } from "../../../test/support/replay/last-call.ts";
+import { istio } from "../../../test/support/replay/records.ts";
+
+const ROUTED = `${gateway("[{ name: dns, port: 53, protocol: UDP }]")}
+apiVersion: gateway.networking.k8s.io/v1alpha2
+kind: UDPRoute
+metadata: { name: dns }
+spec: { parentRefs: [{ name: public }], rules: [{ backendRefs: [{ name: one, port: 53 }] }] }
+---
+`;
+
+test.each([true, false])("a UDP flow replays as it ran, allowed: %p", (isAllowed) => {
+  const policy = istio("security", "AuthorizationPolicy", { rules: isAllowed ? [{}] : [] });
+  const udp = new UdpGateway(ROUTED + JSON.stringify(policy));
+  expect(udp.send(53) !== "nothing").toBe(isAllowed);
+  const { client, server } = udp.world.mesh;
+  const sent = new LastCall(client.plane).take();
+  expect(sent?.host.route(sent.group.connection, {})).toMatchObject({
+    parts: [{ to: { service: "one.default.mesh" } }],
+  });
+  expect(passesInReplay(new LastCall(server.plane).take())).toBe(isAllowed);
+});
+
+test.each([
+  ["server", "passes"],
+  ["absent", "unroutable"],
+])("a TCP route to the host %s replays as: %s", (host, kind) => {
+  const tcp = [{ route: [{ destination: { host, port: { number: 7070 } } }] }];
+  const mesh = new DocumentMesh(
+    JSON.stringify(istio("networking", "VirtualService", { hosts: ["server"], tcp })),
+  );
+  mesh.dial("server", 7070).send("x");
+  mesh.clock.pass(200);
+  const sent = new LastCall(mesh.client.plane).take();
+  expect(sent?.host.route(sent.group.connection, {})).toMatchObject({ parts: [{ kind }] });
+  expect(new LastCall(mesh.server.plane).take() !== undefined).toBe(kind === "passes");
+});
+
+test("an HTTPS request loses its route when the gateway stops serving its SNI", () => {
+  const serving = (host: string): string =>
+    gateway(
+      `[{ name: tls, port: 443, protocol: HTTPS, hostname: ${host}, tls: { certificateRefs: [{ name: site }] } }]`,
+    );
+  const world = new GatewayMesh(route(`{ ${TO_GATEWAY}, rules: [{ ${to("web")} }] }`));
+  const base = world.resources;
+  for (const [host, live, kind] of [
+    ["a.example", "200 web", "passes"],
+    ["b.example", "refused", "unroutable"],
+  ] as const) {
+    world.use([...base, ...readAll(serving(host))]);
+    expect(world.response("GET /; host: a.example", 443, "a.example")).toBe(live);
+    const sent = new LastCall(world.mesh.client.plane).take();
+    expect(
+      sent?.host.route(sent.group.connection, sent.group.calls[0]?.request ?? {}),
+    ).toMatchObject({ parts: [{ kind }] });
+  }
+});

@@ -1,0 +1,67 @@
+// Tests predictions and `policy suggest` with real agents of four threads, and two servers on Consul.
+import { afterAll, beforeAll, expect } from "bun:test";
+import { readFileSync, writeFileSync } from "node:fs";
+import { fullTierTest } from "../../support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
+
+const TYPO = `
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: typo }
+spec:
+  selector: { matchLabels: { app: backend } }
+  rules: [{ from: [{ source: { principals: [cluster.local/ns/default/sa/cleint] } }] }]
+`;
+const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("the replay of calls"));
+const test = fullTierTest(can);
+let mesh: Mesh;
+
+const get = async (path: string, ...options: string[]) =>
+  (await mesh.curl(...options, `http://web.default.mesh${path}`)).code;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up([], [], ON_CONSUL, undefined, startConsul);
+  await startSecondServer(mesh);
+  for (let i = 0; i < 5; i++) await get(`/orders/${i}?key=secret`);
+  await get("/shop.Cart/Add", "--http2-prior-knowledge", "-d", "x");
+  // The echo of a request is no valid response.
+  await expect(mesh.curl("http://raw.default.mesh:9000/")).rejects.toThrow("HTTP/0.9");
+});
+afterAll(() => mesh?.down());
+
+test("each server predicts the refusals of HTTP/1.1, HTTP/2 and TCP calls", async () => {
+  const file = `${mesh.hosts.directory}/typo.yaml`;
+  writeFileSync(file, TYPO);
+  const state = mesh.stateOf("server");
+  const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
+  const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];
+  await mesh.meshctl(
+    "login",
+    `https://${ADDRESS.c}:${SECOND_PORT}`,
+    ...known,
+    "--context",
+    "second",
+  );
+  for (const context of ["e2e", "second"]) {
+    let text = "";
+    await eventually("the servers list each other", async () => {
+      text = (await mesh.operate("apply", "--dry-run", "-f", file, "--context", context)).stderr;
+      return !text.includes("not replayed");
+    });
+    expect(text).toContain("did you mean `default/client`?");
+    expect(text).toMatch(/refuses client -> web, .*GET \/orders\/\{id\}.*, 6 in all/);
+    expect(text).toContain("POST /shop.Cart/Add");
+    expect(text).toContain("refuses client -> raw, 1 in all");
+  }
+});
+
+test("the suggested policy allows the recorded calls, and denies others", async () => {
+  const suggested = await mesh.meshctl("policy", "suggest", "backend");
+  await mesh.apply(suggested);
+  expect([await get("/orders/99"), await get("/admin")]).toEqual(["200", "403"]);
+  expect(await mesh.meshctl("policy", "suggest", "backend")).not.toContain("/admin");
+  expect(await mesh.metric("b", "ironmesh_internal_errors_total")).toBe(0);
+});
