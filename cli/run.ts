@@ -52,6 +52,7 @@ import { addPolicy } from "./commands/resources/policy.ts";
 import { addRollout } from "./commands/resources/rollout.ts";
 import { addSchema } from "./commands/resources/schema.ts";
 import { addSecret } from "./commands/resources/secret.ts";
+import { addStage } from "./commands/resources/stage.ts";
 import { addUndo } from "./commands/resources/undo.ts";
 import { addValidate } from "./commands/resources/validate.ts";
 import { addVersion } from "./commands/version.ts";
@@ -72,6 +73,7 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
     addSchema,
     addUndo,
     addPolicy,
+    addStage,
     addRollout,
     addSecret,
     addPlugin,

@@ -38,11 +38,13 @@ import { startCatalogSync } from "./controllers/catalog-sync.ts";
 import { DuplicateSessions } from "./controllers/duplicate-sessions.ts";
 import { HostAddresses } from "./controllers/host-addresses.ts";
 import { JoinBatches } from "./controllers/join-batches.ts";
+import { PendingChanges } from "./controllers/pending-changes.ts";
 import {
   REVOCATION_KEY_SECRET,
   RevocationController,
 } from "./controllers/revocation-controller.ts";
 import { RolloutController } from "./controllers/rollout-controller.ts";
+import { StageController } from "./controllers/staging/stage-controller.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
 import { JWT_KEYS_SECRET, JwtAuthority } from "./credentials/jwt-authority.ts";
@@ -234,6 +236,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         traffic.afterReport();
         recordings.onReport(report);
       },
+      onStageReport: (host, report) => stages.reports.add(host, report),
       onRolloutReport: (host, report) => rollouts?.onReport(host, report),
     });
     const recordings = new Recordings({ hub, edges, clock, timers, log });
@@ -293,7 +296,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     );
     await mesh.open();
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
-    const steps = new AdoptController({ hub, meshSessions, mesh, store, clock, timers, log });
+    const pending = new PendingChanges({ ...deps, hub, mesh });
+    const stages: StageController = new StageController({ ...deps, pending, hub, others, store });
+    const steps = new AdoptController({ hub, meshSessions, mesh, store, clock, pending });
     const adoption = { steps, observations: new Observations(config.stateDir) };
     const revocations = new RevocationController(await store.state(), {
       ...deps,
@@ -433,6 +438,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       log,
       limits,
       ...adoption,
+      pending,
+      stages,
       secrets,
       library,
       orders,
@@ -542,7 +549,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         others.stop();
         reports.close();
         rollouts?.stop();
-        steps.stop();
+        pending.stop();
         addresses?.stop();
         duplicates.stop();
         absent.stop();

@@ -2,6 +2,7 @@
 // other servers. registry.ts creates their dependencies.
 
 import { type BackupConfig, backupRoutes } from "./backup/routes.ts";
+import { stageQuery } from "./controllers/staging/reports.ts";
 import { rotationShareOf } from "./credentials/rotation/progress.ts";
 import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
 import { dashboardRoutes } from "./dashboard/routes.ts";
@@ -50,6 +51,7 @@ function topicsOf(deps: RoutesDeps) {
     statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, deps)),
     revocations: topic(confirmationsQuery, (position) => revocations.confirmationsAt(position)),
     session: topic(liveQuery, ({ host }) => meshSessions.liveHere(host)),
+    stage: topic(stageQuery, ({ id }) => deps.stages.reports.here(id)),
     rotation: async () => rotationShareOf(roots.record, hub),
     capabilities: async () => capabilitiesShareOf(hub),
     traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),

@@ -155,6 +155,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     trust,
     client,
     identities: () => identities.identities,
+    reportStage: (report) => void session.report(report),
     persist: () => applier.persist(),
     fallBack: async () => {
       if (isStopped) return false;
@@ -162,7 +163,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       return true;
     },
   };
-  // Loaded when the server first sends a step of `meshctl adopt`.
+  // Loaded when the server first sends a pending change.
   const adoptSteps = new Lazy(async () => new (await import("./adopt/steps.ts")).Steps(stepDeps));
   const steps: StepGate = {
     evaluate: async (step) => (await adoptSteps.load()).evaluate(step),

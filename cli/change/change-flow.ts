@@ -11,6 +11,7 @@ import { printProblems } from "../commands/resource-files.ts";
 import { clean, print, type Table } from "../output/output.ts";
 import { predictionLines } from "../output/prediction-text.ts";
 import type { ChangeOptions } from "./change-options.ts";
+import { followStages, inTurn, throwIfReverted } from "./staged-change.ts";
 
 const DEFAULT_WAIT_MS = 30_000;
 
@@ -39,11 +40,27 @@ export async function runChange(
     return printEffects(terminal, plan);
   }
   await confirmChange(terminal, change, plan, options);
-  const applied = await send(terminal, change, { isForced, planId: plan.planId }, plan.warnings);
+  const how: ApplyOptions = {
+    isForced,
+    planId: plan.planId,
+    isStaged: options.now ? false : options.staged,
+    stageMs: options.stageDuration,
+    // On a terminal, confirmChange() has asked about each predicted breakage.
+    isConfirmed:
+      options.yes ?? (terminal.confirm !== undefined && breaksLiveCalls(plan.prediction)),
+  };
+  const started = await inTurn(terminal, () => send(terminal, change, how, plan.warnings));
+  const staged = started.staged && (await followStages(terminal, client, started.staged));
+  const applied = staged ? { ...started, staged, version: staged.version } : started;
   const result = { ...applied, prediction: plan.prediction };
-  await print(terminal, options.output, result, () => change.table?.(applied) ?? tableOf(applied));
+  await print(terminal, options.output, result, () =>
+    staged?.state === "reverted"
+      ? tableOf(applied, " (reverted)")
+      : (change.table?.(applied) ?? tableOf(applied)),
+  );
   if (options.wait !== undefined)
     await awaitAgents(terminal, client, applied.version, options.wait);
+  throwIfReverted(staged);
 }
 
 /** Runs the change on the server without storing it, and prints its warnings. */

@@ -1,6 +1,7 @@
 // The options of the commands that change resources.
-import type { Command } from "commander";
+import { type Command, Option } from "commander";
 import { parseDuration } from "../../agent/api/schema/duration.ts";
+import { isStageDuration, STAGE_RANGE } from "../../agent/api/staging/staged-change.ts";
 import { usage } from "../base/failure.ts";
 import type { OutputOptions, ServerOptions } from "../client/command-context.ts";
 
@@ -8,6 +9,10 @@ export interface ChangeOptions extends OutputOptions, ServerOptions {
   readonly dryRun?: true;
   readonly yes?: true;
   readonly force?: true;
+  readonly staged?: true;
+  readonly now?: true;
+  /** In milliseconds. */
+  readonly stageDuration?: number;
   /** Timeout in milliseconds, or true for the default. */
   readonly wait?: number | true;
 }
@@ -24,6 +29,24 @@ export const withChangeOptions = (command: Command): Command =>
       "store the change even if it breaks a PolicyTest, a writer's resource would exceed its role, or an agent cannot enforce it and would deny more traffic",
     )
     .option(
+      "--staged",
+      "send the change to a few hosts first; if it harms traffic, revert it and exit with 3",
+    )
+    .addOption(
+      new Option(
+        "--stage-duration <duration>",
+        "stage the change, and watch each of its three stages for this long (default: the MeshConfig's, or 4s)",
+      )
+        .argParser(parseStageDuration)
+        .implies({ staged: true }),
+    )
+    .addOption(
+      new Option(
+        "--now",
+        "store the change at once, even if the MeshConfig stages changes",
+      ).conflicts("staged"),
+    )
+    .option(
       "--wait [duration]",
       "wait until all connected agents have applied the change, for at most this long (default: 30s)",
       parseWait,
@@ -33,4 +56,10 @@ function parseWait(text: string): number {
   const parsed = parseDuration(text);
   if (!parsed.ok) throw usage(`--wait ${parsed.error}`);
   return parsed.value;
+}
+
+function parseStageDuration(text: string): number {
+  const parsed = parseDuration(text);
+  if (parsed.ok && isStageDuration(parsed.value)) return parsed.value;
+  throw usage(`--stage-duration ${parsed.ok ? STAGE_RANGE : parsed.error}`);
 }

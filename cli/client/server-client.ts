@@ -100,6 +100,11 @@ import type {
   UpgradesRequest,
   UpgradesResponse,
 } from "../../agent/api/session/upgrades.ts";
+import {
+  STAGES_PATH,
+  type StagedChanges,
+  type StagedView,
+} from "../../agent/api/staging/staged-change.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { httpRequest } from "../../agent/io/http-client.ts";
@@ -209,6 +214,14 @@ export class ServerClient {
   list(filter: ResourceFilter): Promise<ListResponse> {
     const query = new URLSearchParams({ ...filter }).toString();
     return this.#call("GET", `/v1/resources${query && `?${query}`}`);
+  }
+
+  stages(): Promise<StagedChanges> {
+    return this.#call("GET", STAGES_PATH);
+  }
+
+  decideStage(id: string, action: "confirm" | "undo"): Promise<StagedView> {
+    return this.#call("POST", `${STAGES_PATH}/${encodeURIComponent(id)}`, { action });
   }
 
   createToken(request: TokenRequest): Promise<TokenResponse> {
@@ -531,12 +544,21 @@ export interface ApplyOptions {
   readonly planId?: string | undefined;
   readonly isDryRun?: boolean | undefined;
   readonly isForced?: boolean | undefined;
+  /** Absent: the MeshConfig decides. */
+  readonly isStaged?: boolean | undefined;
+  readonly stageMs?: number | undefined;
+  /** The operator has accepted the predicted effects. */
+  readonly isConfirmed?: boolean | undefined;
 }
 
-function applyQuery({ planId, isDryRun, isForced }: ApplyOptions): string {
+function applyQuery(how: ApplyOptions): string {
+  const { planId, isDryRun, isForced, isStaged, stageMs, isConfirmed } = how;
   const query = [
     ...(isDryRun ? ["dryRun=1"] : []),
     ...(isForced ? ["force=1"] : []),
+    ...(isStaged === undefined ? [] : [`staged=${Number(isStaged)}`]),
+    ...(stageMs ? [`stageMs=${stageMs}`] : []),
+    ...(isConfirmed ? ["confirmed=1"] : []),
     ...(planId ? [`planId=${planId}`] : []),
   ].join("&");
   return query && `?${query}`;

@@ -5,18 +5,22 @@ import { refOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { MeshSettings } from "../../agent/api/session/session.ts";
 import type { Clock } from "../../agent/base/clock.ts";
-import { ok, type Problem, type Result } from "../../agent/base/result.ts";
+import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
 import { isSameJson } from "../../agent/base/same-json.ts";
 import type { Catalog } from "../catalog/catalog.ts";
-import { withPendingStep } from "../model/adoption-steps.ts";
 import { withGroupMembers } from "../model/group-members.ts";
 import type { HostCapabilities } from "../model/host-capabilities.ts";
 import { networkGateways } from "../model/network-gateways.ts";
+import { pendingOf } from "../model/pending/current.ts";
+import { Overlay } from "../model/pending/overlay.ts";
+import { withOverlay } from "../model/pending/pending-change.ts";
 import { withSelectedHosts } from "../model/selected-hosts.ts";
 import { withTaskMembers } from "../model/task-members.ts";
-import { UnitBuilder } from "../model/units.ts";
-import type { MeshState } from "../store/store.ts";
+import { type Publication, UnitBuilder } from "../model/units.ts";
+import { withRows } from "../store/sorted-rows.ts";
+import type { Allocation, MeshState } from "../store/store.ts";
 import type { Candidate } from "./compile-hosts.ts";
+import { needsPending } from "./pending/other-changes.ts";
 
 export interface CandidatesDeps {
   readonly catalog: Catalog;
@@ -26,7 +30,7 @@ export interface CandidatesDeps {
 
 /** The Workloads that agents get: selectors are resolved, and members of groups and tasks are added. */
 export const withAllWorkloads = (stored: MeshState) =>
-  withTaskMembers(withGroupMembers(withSelectedHosts(withPendingStep(stored))));
+  withTaskMembers(withGroupMembers(withSelectedHosts(stored)));
 
 export class Candidates {
   readonly #settings: MeshSettings;
@@ -65,6 +69,24 @@ export class Candidates {
 
   /** Builds a candidate. An error names the conflicting resources. */
   make(stored: MeshState): Result<Candidate, readonly Problem[]> {
+    const change = pendingOf(stored);
+    if (change === undefined) return this.#build(stored);
+    const { putHosts } = change.end("undone", [], 0);
+    const hosts = withRows(stored.hosts, ({ name }) => name, putHosts, []);
+    const without = this.#build({ ...stored, hosts });
+    if (!without.ok) return err([needsPending(change), ...without.error]);
+    // A service has the same virtual IP with and without the change.
+    const reserved = without.value.catalog.reservationsChanged;
+    const allocations = withAllocations(stored.allocations, reserved);
+    const overlay = new Overlay(change, without.value.publication);
+    const made = this.#build({ ...withOverlay(stored, change), allocations }, overlay);
+    if (!made.ok) return made;
+    const { catalog } = made.value;
+    const reservationsChanged = withAllocations(reserved, catalog.reservationsChanged);
+    return ok({ ...made.value, catalog: { ...catalog, reservationsChanged } });
+  }
+
+  #build(stored: MeshState, overlay?: Overlay<Publication>): Result<Candidate, readonly Problem[]> {
     const { state: fresh, unready, warnings } = withAllWorkloads(stored);
     const state = this.#withKnownDocuments(fresh, stored);
     const catalog = this.#deps.catalog.view({
@@ -79,7 +101,7 @@ export class Candidates {
     return ok({
       state,
       catalog: { ...catalog.value, warnings: [...catalog.value.warnings, ...warnings] },
-      publication: this.#units.publish(state, catalog.value, this.#settings),
+      publication: this.#units.publish(state, catalog.value, this.#settings, overlay),
       mesh: { ...this.#settings, networkGateways: networkGateways(state) },
     });
   }
@@ -100,4 +122,15 @@ export class Candidates {
     this.#derived = derived;
     return { ...state, resources };
   }
+}
+
+function withAllocations(
+  known: readonly Allocation[],
+  changed: readonly Allocation[],
+): Allocation[] {
+  const taken = new Set(changed.flatMap(({ service, index }) => [service, index]));
+  return [
+    ...known.filter(({ service, index }) => !taken.has(service) && !taken.has(index)),
+    ...changed,
+  ];
 }

@@ -16,9 +16,9 @@ import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
 import { Serial } from "../../agent/base/serial.ts";
 import type { Catalog } from "../catalog/catalog.ts";
-import { laterUndo, undoForEdit } from "../model/adoption-steps.ts";
 import { editLines } from "../model/edit-lines.ts";
 import { type EditCheck, editsOf, refusedEdits, storedAs } from "../model/edits.ts";
+import { conflictWith } from "../model/pending/pending-change.ts";
 import { isRollout, type RolloutUpdate, withStatuses } from "../model/rollout-steps.ts";
 import { asSentToAgents, selectionProblems } from "../model/selected-hosts.ts";
 import type { Hub } from "../push/hub.ts";
@@ -36,6 +36,7 @@ import type {
   MeshState,
   ResourceKey,
   RevocationChange,
+  StagedRows,
   Store,
   StoredResource,
   TokenUse,
@@ -52,6 +53,13 @@ import { DryCompiler } from "./dry-compile.ts";
 import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts";
 import { HostReports } from "./host-reports.ts";
 import { lint } from "./lint.ts";
+import {
+  needsPending,
+  type OtherChange,
+  pendingBeside,
+  refusedWithPending,
+  withUndo,
+} from "./pending/other-changes.ts";
 import { type DeletionRequest, planDeletions } from "./review/deletions.ts";
 import { withNameAdvice } from "./review/name-advice.ts";
 import { type ReviewRequest, reviewChange } from "./review/review.ts";
@@ -82,6 +90,8 @@ export interface Refusal {
     | "agents_cannot_run"
     | "not_found"
     | "conflict"
+    | "change_pending"
+    | "unconfirmed"
     | "tests_failed"
     | "plan_changed"
     | "forbidden"
@@ -119,13 +129,18 @@ export interface ApplyRequest extends DeletionRequest {
    * The change that this one undoes. `documents` then holds the resources from before that change.
    */
   readonly undoes?: RecordedChange | undefined;
+  /** Absent: the resources are stored at once. */
+  readonly stage?: Stage | undefined;
 }
+
+/** Returns the transaction that starts a valid change in stages. */
+type Stage = (state: MeshState, change: Change, versions: Versions) => Result<Change, Refusal>;
 
 type Author = Pick<ApplyRequest, "user" | "isDryRun" | "isByWriter">;
 
 type Versions = { readonly before: Candidate; readonly after: Candidate };
 
-interface Change extends Partial<DiscoveredChange>, RevocationChange {
+interface Change extends Partial<DiscoveredChange>, RevocationChange, StagedRows {
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];
@@ -269,6 +284,9 @@ export class Mesh {
           titles,
           onPlanned,
           problems: all,
+          applied: documents,
+          check: roleCheckOf(request),
+          stage: request.stage,
           review: { ...request, edits },
           isByWriter: request.isByWriter === true,
           workLimit: request.workLimit,
@@ -466,15 +484,10 @@ export class Mesh {
       const state = await this.#deps.store.state();
       const computed = compute(state);
       if (!computed.ok) return computed;
-      const whole = this.#withRevocations(
-        state,
-        withStepUndone(state, computed.value, by.user),
-        by,
-      );
-      const planned = await this.#approve(state, whole);
+      const planned = await this.#approveBesidePending(state, computed.value, by);
       if (!planned.ok) return planned;
-      const { candidate, review, adopt } = planned.value;
-      const { change, results } = whole;
+      const { candidate, change, review, adopt } = planned.value;
+      const { results } = computed.value;
       const isEmpty = change.actions.length === 0;
       const { epoch, version } = by.isDryRun ? state : candidate.state;
       const done = ok({ epoch, version, results, ...review });
@@ -503,19 +516,63 @@ export class Mesh {
     return err({ code: "conflict", problems: [] });
   }
 
-  /** Runs all checks of a change: its plan, the pending step's undo, and the review. */
-  async #approve(state: MeshState, computed: Computed) {
+  /** See pending/other-changes.ts. */
+  async #approveBesidePending(state: MeshState, computed: Computed, by: Author) {
+    const { change, applied, stage } = computed;
+    if (stage !== undefined) return this.#approveStaged(state, computed, by, stage);
+    const pending = pendingBeside(state, change);
+    if (pending === undefined) return this.#approve(state, computed, by);
+    const withoutPending = (what: string) => {
+      const note = `${by.user} ${what} meanwhile`;
+      return this.#approve(state, withUndo(computed, pending, note, this.#deps.clock.wallMs()), by);
+    };
+    // A writer may undo another operator's change only by an edit that its role allows.
+    const mayUndo = by.isByWriter !== true || pending.record.by === by.user;
+    const edited = conflictWith(pending, state, change, mayUndo ? applied : []);
+    if (edited !== undefined) return withoutPending(`changed ${edited}`);
+    const refused = refusedWithPending(state, pending, computed);
+    const beside =
+      refused.length > 0
+        ? err<Refusal>({ code: "forbidden", problems: refused })
+        : await this.#approve(state, computed, by);
+    if (beside.ok ? change.put.length + change.remove.length === 0 : !mayUndo) return beside;
+    const alone = await withoutPending("made a conflicting change");
+    if (!beside.ok) return alone.ok ? alone : beside;
+    return alone.ok
+      ? beside
+      : err({ ...alone.error, problems: [needsPending(pending), ...alone.error.problems] });
+  }
+
+  /** Checks the change as if it were stored now, then replaces it by the start of its stages. */
+  async #approveStaged(state: MeshState, computed: Computed, by: Author, stage: Stage) {
+    const whole = await this.#approve(state, computed, by);
+    if (!whole.ok || computed.change.actions.length === 0) return whole;
+    const current = this.#candidates.ofStored(state);
+    if (!current.ok) return err<Refusal>({ code: "invalid_resource", problems: current.error });
+    const versions = {
+      before: current.value,
+      after: whole.value.candidate,
+    };
+    const start = stage(state, computed.change, versions);
+    if (!start.ok) return start;
+    const candidate = this.#candidates.make(stateAfter(state, start.value));
+    if (!candidate.ok) return err<Refusal>({ code: "invalid_resource", problems: candidate.error });
+    return ok({ ...whole.value, change: start.value, candidate: candidate.value });
+  }
+
+  /** Runs all checks of a change: its plan and the review. */
+  async #approve(state: MeshState, given: Computed, by: Author) {
+    const computed = this.#withRevocations(state, given, by);
     const planned = await this.#plan(state, computed);
     if (!planned.ok) return planned;
-    const blocked = await this.#blocksUndo(state, computed);
-    if (blocked !== undefined) return err(blocked);
-    const reviewed = await reviewChange(state, computed.review, this.settings);
+    const pending = pendingBeside(state, computed.change);
+    const reviewed = await reviewChange(state, computed.review, this.settings, pending);
     if (!reviewed.ok) return reviewed;
     const warnings = [...planned.value.warnings, ...reviewed.value.warnings];
     const { change, review } = computed;
     const deletes = review?.isDryRun && change.remove.length > 0 && this.#deps.cipher;
     if (deletes && this.#sealedEdits(state, change, 0) === undefined) warnings.push(NOT_UNDOABLE);
-    return ok({ ...planned.value, review: { ...reviewed.value, warnings } });
+    return ok({ ...planned.value, change, review: { ...reviewed.value, warnings } });
   }
 
   #withRevocations(state: MeshState, computed: Computed, { user }: Author): Computed {
@@ -529,23 +586,6 @@ export class Mesh {
     const { cipher } = this.#deps;
     if (cipher === undefined || put.length + remove.length === 0) return undefined;
     return sealEdits(editsOf(state, put, remove), { version: state.version + 1, atMs }, cipher);
-  }
-
-  /**
-   * A change must also be valid without the pending adopt step. Otherwise the server would later
-   * reject that step's undo.
-   */
-  async #blocksUndo(state: MeshState, computed: Computed): Promise<Refusal | undefined> {
-    const { change } = computed;
-    const undo = laterUndo(state, change);
-    if (undo === undefined) return undefined;
-    const putHosts = [...change.putHosts, ...undo.putHosts];
-    const planned = await this.#plan(state, { ...computed, change: { ...change, putHosts } });
-    if (planned.ok) return undefined;
-    const reason =
-      "this change is valid only with the pending step of `meshctl adopt --apply`: repeat it when the step is kept";
-    const { code, problems } = planned.error;
-    return { code, problems: [{ path: "", reason, severity: "error" }, ...problems] };
   }
 
   /** Builds and validates the candidate for a change, or returns the reason to reject it. */
@@ -621,7 +661,8 @@ export class Mesh {
   }
 }
 
-interface Computed {
+interface Computed extends OtherChange {
+  readonly stage?: Stage | undefined;
   /** Present for an operator's change of resources. */
   readonly review?: ReviewRequest | undefined;
   readonly onPlanned?: (versions: Versions) => void;
@@ -633,6 +674,10 @@ interface Computed {
   readonly isByWriter?: boolean;
   readonly workLimit?: WorkLimit | undefined;
 }
+
+/** Undefined: the check would cause only warnings. */
+const roleCheckOf = ({ check, isDryRun, isForced }: ApplyRequest) =>
+  isDryRun || isForced ? undefined : check;
 
 function refusalOf(
   { isDryRun, undoes, isForced }: ApplyRequest,
@@ -680,20 +725,6 @@ function changeOf(
   return canonicalJson(before) === canonicalJson(now) ? "unchanged" : "configured";
 }
 
-/** A change that concerns the pending step of `meshctl adopt` also undoes that step. */
-function withStepUndone(state: MeshState, computed: Computed, user: string): Computed {
-  const { change, problems } = computed;
-  const undo = undoForEdit(state, change, user);
-  if (undo === undefined) return computed;
-  const putHosts = [...change.putHosts, ...undo.putHosts];
-  const reason = "this change undoes the pending step of `meshctl adopt --apply`";
-  return {
-    ...computed,
-    change: { ...change, putHosts, actions: [...change.actions, ...undo.actions] },
-    problems: [...problems, { path: "", reason, severity: "warning" }],
-  };
-}
-
 /** The state as it will be once the change is committed. */
 function stateAfter(state: MeshState, change: Change): MeshState {
   const version = state.version + 1;
@@ -710,6 +741,12 @@ function stateAfter(state: MeshState, change: Change): MeshState {
       revocationKey,
       change.putRevocations ?? [],
       change.removeRevocations,
+    ),
+    staged: withRows(
+      state.staged ?? [],
+      ({ id }) => id,
+      change.putStaged ?? [],
+      change.removeStaged,
     ),
     ...afterDiscovered(state, change),
   };

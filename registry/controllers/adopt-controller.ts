@@ -1,5 +1,5 @@
-// Starts, advances and ends the steps of `meshctl adopt --apply`. The deadline is stored, so any
-// server undoes an overdue step, even after a restart.
+// Starts, advances and ends the steps of `meshctl adopt --apply`. pending-changes.ts enforces their
+// deadline.
 
 import { typeOf } from "../../agent/api/kinds.ts";
 import { applySetOf, withApplySet } from "../../agent/api/operator/apply-set.ts";
@@ -14,36 +14,34 @@ import {
   type StepView,
   stepTitle,
 } from "../../agent/api/session/adoption.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
+import type { Clock } from "../../agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
+import { isSameJson } from "../../agent/base/same-json.ts";
 import { checkDocuments } from "../changes/check-documents.ts";
 import { withCreationTimes } from "../changes/creation-times.ts";
 import type { Mesh } from "../changes/mesh.ts";
 import { versionSkewProblems } from "../changes/version-skew.ts";
+import { storedAs } from "../model/edits.ts";
 import {
   applyStepReport,
   callersOf,
   contentOf,
   isParty,
   mayProceed,
-  NO_CHANGE,
-  overdueNotes,
   PREPARES_MAX_MS,
   pendingIn,
-  type StepChange,
   type StepHost,
   undoStep,
   updateStep,
   viewOf,
-} from "../model/adoption-steps.ts";
+} from "../model/pending/adoption-steps.ts";
+import { NO_CHANGE, type StepChange } from "../model/pending/pending-change.ts";
 import { undeclaredServices } from "../model/undeclared-services.ts";
 import type { Hub } from "../push/hub.ts";
 import type { MeshSessions } from "../push/mesh-sessions.ts";
-import type { MeshState, StepRecord, Store } from "../store/store.ts";
-import { StepClock } from "./adopt-clock.ts";
+import { keyOf, type MeshState, type StepRecord, type Store } from "../store/store.ts";
+import type { PendingChanges, StepRefusal } from "./pending-changes.ts";
 
-const CHECK_MS = 500;
 const KINDS = ["Workload", "AuthorizationPolicy", "PeerAuthentication"];
 
 export interface AdoptControllerDeps {
@@ -52,13 +50,7 @@ export interface AdoptControllerDeps {
   readonly meshSessions: Pick<MeshSessions, "remoteCapabilities">;
   readonly store: Pick<Store, "state">;
   readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
-}
-
-export interface StepRefusal {
-  readonly message: string;
-  readonly problems?: readonly Problem[];
+  readonly pending: PendingChanges;
 }
 
 const hasError = (problems: readonly Problem[]): boolean =>
@@ -66,31 +58,17 @@ const hasError = (problems: readonly Problem[]): boolean =>
 
 export class AdoptController {
   readonly #deps: AdoptControllerDeps;
-  #timer: Timer;
-  #isUndoing = false;
-  readonly #time: StepClock;
 
-  /** Construct it after Mesh.open(). */
   constructor(deps: AdoptControllerDeps) {
     this.#deps = deps;
-    this.#time = new StepClock(deps.clock, this.#published);
-    this.#timer = this.#wait();
-  }
-
-  stop(): void {
-    this.#timer.cancel();
-  }
-
-  get #published(): StepRecord | undefined {
-    return pendingIn(this.#deps.hub.latest?.hosts ?? [])?.step;
   }
 
   /** Each host's latest step. */
   async views(): Promise<readonly StepView[]> {
-    const { hosts } = await this.#deps.store.state();
-    return hosts
+    const state = await this.#deps.store.state();
+    return state.hosts
       .filter((host): host is StepHost => host.step !== undefined)
-      .map((host) => viewOf(host, this.#time.leftMs(host.step)));
+      .map((host) => viewOf(host, this.#deps.pending.leftMs(state, host.step.id)));
   }
 
   /**
@@ -138,7 +116,6 @@ export class AdoptController {
       remove,
       content,
       isLocating: callersOf({ checks }).length > 0,
-      replaces: documents.map(refOf).filter((ref) => stored.has(ref)),
       version: state.version,
       sinceMs: nowMs,
       untilMs: nowMs + PREPARES_MAX_MS,
@@ -156,6 +133,9 @@ export class AdoptController {
       const host = now.hosts.find(({ name }) => name === checks.host);
       const refusal = this.#refuseStart(now, checks.host);
       if (host === undefined || refusal !== undefined) return refusal ?? "";
+      const current = storedAs(now.resources, [...documents.map(keyOf), ...remove]);
+      if (refs.some((ref) => !isSameJson(current.get(ref), stored.get(ref))))
+        return "an operator has just changed the step's resources: run the command again";
       return updateStep({ ...host, step }, {}, "preparing");
     });
   }
@@ -186,8 +166,8 @@ export class AdoptController {
    * involve the host is reported as undone.
    */
   async onReport(from: string, report: StepReport): Promise<StepReportResponse> {
-    const { store, clock } = this.#deps;
-    if (report.event === "running") return this.#timeOf(report.id);
+    const { store, clock, pending } = this.#deps;
+    if (report.event === "running") return pending.timeOf(report.id);
     const ofReport = (step: StepRecord | undefined) =>
       step?.id === report.id && isParty(step, from);
     const before = pendingIn((await store.state()).hosts)?.step;
@@ -197,23 +177,15 @@ export class AdoptController {
       await this.#commit(user, report.id, (state) => {
         const host = pendingIn(state.hosts);
         if (host === undefined || !ofReport(host.step)) return NO_CHANGE;
-        if (this.#isOverdue(host.step)) return undoStep(host, overdueNotes(host));
         return applyStepReport(state, host, from, report, clock.wallMs());
       });
-    const step = (await store.state()).hosts.map((host) => host.step).find(ofReport);
+    const after = await store.state();
+    const step = after.hosts.map((host) => host.step).find(ofReport);
     if (step === undefined) return { phase: "undone", mayProceed: false };
     return {
       phase: step.phase,
-      mayProceed: mayProceed(step, report.event, this.#time.leftMs(step)),
+      mayProceed: mayProceed(step, report.event, pending.leftMs(after, step.id)),
     };
-  }
-
-  /** Every agent sends this query once per step, so it is served from memory. */
-  #timeOf(id: string): StepReportResponse {
-    const step = this.#published;
-    if (step?.id !== id) return { phase: "undone", mayProceed: false };
-    const leftMs = step.phase === "preparing" ? undefined : this.#time.leftMs(step);
-    return { phase: step.phase, mayProceed: false, leftMs };
   }
 
   /** `compute` returns the change, or the reason to reject it. */
@@ -222,49 +194,14 @@ export class AdoptController {
     id: string,
     compute: (state: MeshState) => StepChange | string,
   ): Promise<Result<StepView, StepRefusal>> {
-    let refusal: string | undefined;
-    const done = await this.#deps.mesh.change({ user, isDryRun: false }, (state) => {
-      const change = compute(state);
-      refusal = typeof change === "string" ? change : undefined;
-      return typeof change === "string" ? NO_CHANGE : change;
-    });
-    if (refusal !== undefined) return err({ message: refusal });
-    if (!done.ok) return err({ message: "the mesh rejected this change", ...done.error });
+    const done = await this.#deps.pending.commit({ user }, id, compute);
+    if (!done.ok) return done;
     const view = (await this.views()).find((one) => one.id === id);
     return view === undefined ? err({ message: `there is no step ${id}` }) : ok(view);
   }
 
-  #wait(): Timer {
-    return this.#deps.timers.after(CHECK_MS, () => {
-      this.#timer = this.#wait();
-      void this.#undoOverdue();
-    });
-  }
-
-  #isOverdue(step: StepRecord): boolean {
-    return this.#time.leftMs(step) === 0;
-  }
-
-  async #undoOverdue(): Promise<void> {
-    const { log } = this.#deps;
-    const step = this.#published;
-    if (step === undefined || this.#isUndoing || !this.#isOverdue(step)) return;
-    this.#isUndoing = true;
-    const done = await this.#commit("server", step.id, ({ hosts }) => {
-      const host = pendingIn(hosts);
-      const isOverdue = host !== undefined && this.#isOverdue(host.step);
-      return isOverdue ? undoStep(host, overdueNotes(host)) : NO_CHANGE;
-    }).catch((cause: unknown) => err({ message: String(cause) }));
-    this.#isUndoing = false;
-    if (!done.ok)
-      log.error("failed to undo an overdue step; retrying", { reason: done.error.message });
-  }
-
-  #refuseStart({ hosts }: MeshState, host: string): string | undefined {
-    if (!hosts.some(({ name }) => name === host)) return `no host ${host} has joined`;
-    const pending = pendingIn(hosts);
-    if (pending === undefined) return undefined;
-    const { title, by, leftMs } = viewOf(pending, this.#time.leftMs(pending.step));
-    return `${by} is adopting ${title}, with up to ${Math.ceil(leftMs / 1_000)} s left: wait, or run \`meshctl adopt --undo\``;
+  #refuseStart(state: MeshState, host: string): string | undefined {
+    if (!state.hosts.some(({ name }) => name === host)) return `no host ${host} has joined`;
+    return this.#deps.pending.refuseStart(state);
   }
 }

@@ -28,6 +28,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/breakdown": "read",
   "GET /v1/quotas": "read",
   "GET /v1/rollouts": "read",
+  "GET /v1/stages": "read",
   "GET /v1/grants": "read",
   "GET /v1/revocations": "read",
   "GET /v1/revocations/hosts": "read",
@@ -49,6 +50,8 @@ const NEEDS: { readonly [route: string]: Need } = {
   "POST /v1/apply": "write",
   "POST /v1/changes/:id/undo": "write",
   "DELETE /v1/resources/:apiVersion/:kind/:namespace/:name": "write",
+  // The route then requires the change's author or an admin.
+  "POST /v1/stages/:id": "write",
   "POST /v1/rollouts/:namespace/:name": "write",
 };
 

@@ -91,12 +91,16 @@ export class SharedSegments {
 export class HostView {
   readonly #segments: readonly Segment[];
   readonly #shared: SharedSegments;
-  readonly #own: Segment;
+  readonly #own: readonly Segment[];
 
-  constructor(shared: SharedSegments, own: Segment) {
-    this.#segments = [...shared.segments, own];
+  constructor(shared: SharedSegments, ...own: readonly Segment[]) {
+    this.#segments = [...shared.segments, ...own];
     this.#shared = shared;
     this.#own = own;
+  }
+
+  with(last: Segment): HostView {
+    return new HostView(this.#shared, ...this.#own, last);
   }
 
   /** All units in the manifest's order. Takes time linear in the whole list. */
@@ -106,7 +110,8 @@ export class HostView {
 
   /** Equal to digestOf() of all hashes. */
   get digest(): string {
-    return this.#shared.hash().update(hashesOf(this.#own.units).join("")).digest("hex");
+    const own = this.#own.flatMap(({ units }) => hashesOf(units));
+    return this.#shared.hash().update(own.join("")).digest("hex");
   }
 
   editFrom(base: HostView): Edit {

@@ -19,7 +19,6 @@ import { isSameJson } from "../../agent/base/same-json.ts";
 import type { Capabilities } from "../../agent/policy/fail-closed/document-reader.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
 import type { HostRecord, MeshState, Position } from "../store/store.ts";
-import { stepUnitOf } from "./adoption-steps.ts";
 import {
   challengeOf,
   credentialsByHost,
@@ -31,6 +30,7 @@ import { type FailClosedUnit, HostCapabilities } from "./host-capabilities.ts";
 import { HostView, Segment, SharedSegments } from "./host-view.ts";
 import { EMPTY_MESH_INDEX, MeshIndex } from "./mesh-index.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
+import type { Overlay } from "./pending/overlay.ts";
 
 /**
  * The hosts that receive a unit. Scoping means least privilege and less data: other hosts never
@@ -74,6 +74,7 @@ interface PublicationParts {
   readonly forms: HostCapabilities;
   readonly secretsOf: () => ReadonlyMap<string, readonly NeededSecret[]>;
   readonly networks: HostNetworks;
+  readonly overlay: Overlay<Publication> | undefined;
 }
 
 /** All config units of one version, ready to be scoped to a host. `factsOf` is evaluated lazily. */
@@ -82,6 +83,8 @@ export class Publication {
   /** All joined hosts. */
   readonly hosts: readonly HostRecord[];
   readonly networks: HostNetworks;
+  /** Present while a change is pending. The units then include that change. */
+  readonly overlay: Overlay<Publication> | undefined;
   readonly #units: readonly ScopedUnit[];
   readonly #namespacesOf: ReadonlyMap<string, ReadonlySet<string>>;
   readonly #factsOf: () => MeshIndex;
@@ -104,9 +107,11 @@ export class Publication {
       forms = new HostCapabilities(),
       secretsOf = () => new Map(),
       networks = new HostNetworks(),
+      overlay,
     }: Partial<PublicationParts> = {},
   ) {
     this.networks = networks;
+    this.overlay = overlay;
     this.#secretsOf = secretsOf;
     this.position = position;
     this.hosts = hosts;
@@ -116,8 +121,13 @@ export class Publication {
     this.#forms = forms;
   }
 
+  /** This version without a pending change that no host runs yet. */
+  get inEffect(): Publication {
+    return this.overlay?.change.record.phase === "preparing" ? this.overlay.stored : this;
+  }
+
   get facts(): MeshIndex {
-    this.#facts ??= this.#factsOf();
+    this.#facts ??= this.inEffect.#factsOf();
     return this.#facts;
   }
 
@@ -128,7 +138,12 @@ export class Publication {
   /** The secrets that the host's agent needs for the Gateways it serves. */
   secretsFor(host: string): readonly NeededSecret[] {
     this.#secrets ??= this.#secretsOf();
-    return this.#secrets.get(host) ?? [];
+    const own = this.overlay?.runsOn(host) === false ? [] : (this.#secrets.get(host) ?? []);
+    if (this.overlay === undefined) return own;
+    // A host that reverts without a server needs the stored configuration's secrets too.
+    const both = [...this.overlay.stored.secretsFor(host), ...own];
+    both.sort((a, b) => Number(a.part === "all") - Number(b.part === "all"));
+    return [...new Map(both.map((one) => [one.secret.name, one])).values()];
   }
 
   get resources(): readonly ResourceDocument[] {
@@ -182,7 +197,8 @@ export class Publication {
       common = shared.get(path) ?? new SharedSegments(segment, common);
       shared.set(path, common);
     }
-    return new HostView(common, segmentOf("/own", byHost.get(host)));
+    const view = new HostView(common, segmentOf("/own", byHost.get(host)));
+    return this.overlay?.viewFor(host, view) ?? view;
   }
 
   /** The host's units in manifest order. */
@@ -324,7 +340,12 @@ export class UnitBuilder {
   }
 
   /** Builds the publication for a state. Pure except for its caches. */
-  publish(state: MeshState, catalog: CatalogView, mesh: MeshSettings): Publication {
+  publish(
+    state: MeshState,
+    catalog: CatalogView,
+    mesh: MeshSettings,
+    overlay?: Overlay<Publication>,
+  ): Publication {
     const gateways = gatewayIdentities(state, mesh.trustDomain);
     const between = networkGateways(state);
     const settings = {
@@ -343,8 +364,6 @@ export class UnitBuilder {
       this.#ofServices = new Map(
         [...this.#ofServices].filter(([host]) => catalog.endpoints.has(host)),
       );
-    const step = stepUnitOf(state.hosts);
-    if (step !== undefined) units.push({ unit: unitOf({ is: "step", step }), scope: ALL });
     const { epoch, version } = state;
     const facts = () => new MeshIndex(state, catalog, mesh.trustDomain);
     const position = { epoch, version };
@@ -355,6 +374,7 @@ export class UnitBuilder {
       forms: this.#forms,
       secretsOf: secrets,
       networks: new HostNetworks(state, between),
+      overlay,
     });
   }
 

@@ -4,7 +4,7 @@ import { pinnedModules } from "../../agent/api/extensions/plugin-resources.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import { Serial } from "../../agent/base/serial.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
-import type { Store } from "../store/store.ts";
+import { documentsInUse, type Store } from "../store/store.ts";
 
 /** Consul holds its whole store in memory. */
 export const STORED_BYTES_MAX = 256 * 1_048_576;
@@ -54,7 +54,7 @@ export class ModuleLibrary {
     const { store, clock } = this.#deps;
     return this.#writes.run(async () => {
       const pinned = new Set(
-        (await store.state()).resources.flatMap(({ document }) => pinnedModules(document)),
+        documentsInUse(await store.state()).flatMap((one) => pinnedModules(one)),
       );
       const others = (await store.modules.list()).filter(({ sha256 }) => !added.has(sha256));
       const sizes = [

@@ -11,6 +11,7 @@ import { decisionReply } from "./decision-message.ts";
 import { edgeReport } from "./edge-message.ts";
 import { reportReply } from "./report-message.ts";
 import { rolloutReport } from "./rollout-message.ts";
+import { stageReport } from "./staging/stage-message.ts";
 import { tapReply } from "./tap-message.ts";
 import { upgradeReply } from "./upgrade-message.ts";
 
@@ -56,6 +57,7 @@ const message = z.discriminatedUnion("type", [
   edgeReport,
   reportReply,
   rolloutReport,
+  stageReport,
   decisionReply,
   upgradeReply,
   tapReply,

@@ -30,6 +30,7 @@ import {
 import type { Tap, TapResult } from "../../agent/api/session/taps.ts";
 import type { TrustUpdate } from "../../agent/api/session/trust.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../agent/api/session/upgrades.ts";
+import type { StageReport } from "../../agent/api/staging/stage-report.ts";
 import { CALLS_FEATURE } from "../../agent/api/telemetry/recorded-calls.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import { messageOf } from "../../agent/base/errors.ts";
@@ -123,6 +124,7 @@ export interface SessionDeps extends FeedDeps {
   /** Called with the unverified receipt of a hello. Returns whether it is valid. */
   readonly onReceipt?: (receipt: string) => boolean;
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
+  readonly onStageReport?: (host: string, report: StageReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   readonly gossip: GossipPool;
   readonly revocations: RevocationFeeds;
@@ -245,7 +247,11 @@ export class AgentSession {
     if (message.ok && "storage" in message.value) this.#storage = message.value.storage;
     if (!message.ok) this.close(CLOSE.badMessage, message.error);
     else if (message.value.type === "hello") this.#greet(message.value);
-    else if (message.value.type === "edges" || message.value.type === "rollouts")
+    else if (
+      message.value.type === "edges" ||
+      message.value.type === "rollouts" ||
+      message.value.type === "stage"
+    )
       this.#onReport(message.value);
     else if (message.value.type === "decision") this.#decisions.onReply(message.value);
     else if (message.value.type === "report") this.#reports?.onReply(message.value);
@@ -268,10 +274,11 @@ export class AgentSession {
     else if (this.#isAdmitted) this.#deps.changed(this);
   }
 
-  #onReport(report: EdgeReport | RolloutReport): void {
+  #onReport(report: EdgeReport | RolloutReport | StageReport): void {
     if (this.#state === "awaiting_hello") this.close(CLOSE.badMessage, "traffic before hello");
     else if (this.#state === "pending") return;
     else if (report.type === "edges") this.#deps.onEdgeReport?.(this.host, report);
+    else if (report.type === "stage") this.#deps.onStageReport?.(this.host, report);
     else this.#deps.onRolloutReport?.(this.host, report);
   }
 

@@ -18,6 +18,7 @@ import {
   type UpgradeOrder,
   type UpgradeReport,
 } from "../../agent/api/session/upgrades.ts";
+import type { StageReport } from "../../agent/api/staging/stage-report.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -74,6 +75,7 @@ export interface AgentStatus {
 export interface HubDeps {
   /** Called for each traffic report, with the host name from the certificate. */
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
+  readonly onStageReport?: (host: string, report: StageReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   /** See Receipts. */
   readonly receiptFor?: (position: Position, digest: string, host: string) => string | undefined;

@@ -63,7 +63,7 @@ export class Quotas {
 
   /** Call with each config version. It builds the version's index only if a limit needs it. */
   update(publication: Publication): void {
-    const hasLimits = publication.resources.some((one) => meshLimitCount(one) > 0);
+    const hasLimits = publication.inEffect.resources.some((one) => meshLimitCount(one) > 0);
     this.#limits = hasLimits ? meshLimitsOf(publication.facts) : new Map();
     this.#setRunning(this.#limits.size > 0 && !this.#isClosed);
   }

@@ -29,6 +29,7 @@ export type Table =
   | "discovered"
   | "task"
   | "revocation"
+  | "staged"
   | "secret";
 /** Table, key, value. */
 export type RowChange = readonly [table: Table, key: string, value: unknown];

@@ -16,6 +16,7 @@ import {
   keyOf,
   keyText,
   type MeshState,
+  type StagedRows,
   type TokenRecord,
 } from "./store.ts";
 
@@ -39,8 +40,13 @@ export function rowsOfCommit(change: Commit, before: MeshTables, version: number
   for (const task of change.putTasks ?? []) rows.push(["task", taskKey(task), task]);
   const { removeRevocations = [], putRevocations = [] } = change;
   const expired = removeRevocations.map((key): RowChange => ["revocation", key, undefined]);
-  return [...rows, ...expired, ...putRevocations.map(rowOfRevocation)];
+  return [...rows, ...expired, ...putRevocations.map(rowOfRevocation), ...rowsOfStaged(change)];
 }
+
+const rowsOfStaged = ({ putStaged = [], removeStaged = [] }: StagedRows): RowChange[] => [
+  ...removeStaged.map((id): RowChange => ["staged", id, undefined]),
+  ...putStaged.map((one): RowChange => ["staged", one.id, one]),
+];
 
 export const rowOfRevocation = (one: Revocation): RowChange => [
   "revocation",
@@ -64,6 +70,7 @@ export const rowsOfMesh = (
   ...state.discovered.map(rowOfService),
   ...(state.tasks ?? []).map((one): RowChange => ["task", taskKey(one), one]),
   ...(state.revocations ?? []).map(rowOfRevocation),
+  ...rowsOfStaged({ putStaged: state.staged ?? [] }),
   ...operators.map((one): RowChange => ["operator", one.name, one]),
   ...tokens.map((one): RowChange => ["token", one.secretSha256, one]),
   ...secrets.map((one): RowChange => ["secret", one.name, one]),

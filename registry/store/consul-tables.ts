@@ -8,6 +8,7 @@ import type {
   HostRecord,
   OperatorRecord,
   SealedSecret,
+  StagedRecord,
   StoredResource,
   TokenRecord,
 } from "./store.ts";
@@ -20,6 +21,7 @@ export interface MeshTables {
   readonly discovered: readonly DiscoveredService[];
   readonly tasks: readonly DiscoveredTask[];
   readonly revocations: readonly Revocation[];
+  readonly staged: readonly StagedRecord[];
   readonly operators: readonly OperatorRecord[];
   /** By the hash of its secret. */
   readonly tokens: ReadonlyMap<string, TokenRecord>;
@@ -48,6 +50,7 @@ export function tablesOf(buckets: Iterable<Bucket>): MeshTables {
     discovered: values<DiscoveredService>("discovered"),
     tasks: values<DiscoveredTask>("task"),
     revocations: values<Revocation>("revocation"),
+    staged: values<StagedRecord>("staged"),
     operators: values<OperatorRecord>("operator"),
     tokens: new Map(all<TokenRecord>("token")),
     secrets: values<SealedSecret>("secret"),

@@ -106,6 +106,7 @@ export class ConsulStore implements Store {
       discovered,
       tasks,
       revocations,
+      staged: tables.staged,
       secrets,
     });
   }

@@ -17,6 +17,7 @@ import {
   keyOf,
   keyText,
   type MeshState,
+  type StagedRecord,
   type StoredResource,
 } from "./store.ts";
 
@@ -29,6 +30,7 @@ export class SqliteState {
   readonly #allocations: () => readonly Allocation[];
   readonly #discovered: () => readonly DiscoveredService[];
   readonly #revocations: () => readonly Revocation[];
+  readonly #staged: () => readonly StagedRecord[];
   readonly #tasks: () => readonly DiscoveredTask[];
 
   /** The tables must exist. */
@@ -44,6 +46,7 @@ export class SqliteState {
     );
     this.#discovered = this.#mirror("discovered", "name", recordOf<DiscoveredService>, serviceKey);
     this.#revocations = this.#mirror("revocation", "name", recordOf<Revocation>, revocationKey);
+    this.#staged = this.#mirror("staged", "name", recordOf<StagedRecord>, ({ id }) => id);
     this.#tasks = this.#mirror("task", "name", recordOf<DiscoveredTask>, taskKey);
   }
 
@@ -54,6 +57,7 @@ export class SqliteState {
       hosts: this.#hosts(),
       allocations: this.#allocations(),
       discovered: this.#discovered(),
+      staged: this.#staged(),
       tasks: this.#tasks(),
       revocations: this.#revocations(),
     };

@@ -56,7 +56,7 @@ import {
   UNDO_CHANGES_MAX,
 } from "./store.ts";
 
-const SCHEMA_VERSION = 7;
+const SCHEMA_VERSION = 8;
 
 const SCHEMA = `
 create table position (id integer primary key check (id = 0), epoch integer not null, version integer not null) strict;
@@ -72,6 +72,7 @@ create table audit (log text not null, start integer not null, segment text not 
 create table undo_edits (version integer primary key, sealed text not null) strict;
 create table discovered (name text primary key, record text not null) strict, without rowid;
 create table task (name text primary key, record text not null) strict, without rowid;
+create table staged (name text primary key, record text not null) strict, without rowid;
 create table revocation (name text primary key, record text not null) strict, without rowid;
 create table secret (name text primary key, sealed text not null) strict, without rowid;
 ${MODULE_TABLE}
@@ -188,6 +189,7 @@ export class SqliteStore implements Store {
       this.#writeAllocations(change.putAllocations);
       this.#writeDiscovered(change);
       this.#writeRevocations(change);
+      this.#writeStaged(change);
       this.#record(change, version);
       if (change.sealedEdits !== undefined) this.#saveEdits(change.sealedEdits, version);
       this.#run("update position set version = ?", [version]);
@@ -236,6 +238,12 @@ export class SqliteStore implements Store {
       const row = [revocationKey(one), JSON.stringify(one)];
       this.#run("insert or replace into revocation values (?, ?)", row);
     }
+  }
+
+  #writeStaged({ putStaged = [], removeStaged = [] }: Commit): void {
+    for (const id of removeStaged) this.#run("delete from staged where name = ?", [id]);
+    for (const one of putStaged)
+      this.#run("insert or replace into staged values (?, ?)", [one.id, JSON.stringify(one)]);
   }
 
   #record(entry: AuditEntry, version: number): void {

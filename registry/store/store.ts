@@ -7,11 +7,13 @@ import { groupOf } from "../../agent/api/kinds.ts";
 import type { LoggedRecord } from "../../agent/api/operator/audit.ts";
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
+import type { PredictedEffect } from "../../agent/api/operator/prediction.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
 import type { Revocation } from "../../agent/api/session/revocations.ts";
+import type { ChangeScope } from "../../agent/api/staging/stage-report.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import type { AuditDetail, AuditSearch } from "./audit/reader.ts";
 import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
@@ -104,30 +106,69 @@ export interface HostRecord extends HostSettings {
   readonly step?: StepRecord;
 }
 
-/** See registry/model/adoption-steps.ts. */
-export interface StepRecord {
+/** See registry/model/pending/pending-change.ts. */
+export interface PendingRecord {
   readonly id: string;
   /** The operator who started it. */
   readonly by: string;
   readonly phase: StepPhase;
+  /** Both are empty once it has ended. */
+  readonly put: readonly ResourceDocument[];
+  readonly remove: readonly ResourceKey[];
+  /** The version before its start. */
+  readonly version: number;
+  /** Wall clock. Servers undo it at `untilMs`; see registry/controllers/pending-clock.ts. */
+  readonly sinceMs: number;
+  readonly untilMs: number;
+  readonly notes: readonly string[];
+}
+
+/** A change of `meshctl apply --staged`. */
+export interface StagedRecord extends PendingRecord {
+  readonly isByWriter: boolean;
+  readonly stageMs: number;
+  readonly checks: StageChecks;
+  /** See StagedView.resources. */
+  readonly titles: readonly string[];
+  /** The version in which its phase began. */
+  readonly phaseVersion: number;
+  readonly endedAtMs?: number;
+  readonly canaries: readonly string[];
+  /** The hosts that report after the baseline. A stage waits for those that had traffic. */
+  readonly reporters: readonly string[];
+  readonly awaited: readonly string[];
+}
+
+/** How a staged change is checked. */
+export interface StageChecks {
+  readonly scope: ChangeScope;
+  /** It may restrict access, so one host must not be able to revert it. */
+  readonly isTightening: boolean;
+  readonly hasPlugins: boolean;
+  /** The operator has accepted the effects. */
+  readonly isConfirmed: boolean;
+  readonly effects: readonly Pick<
+    PredictedEffect,
+    "kind" | "caller" | "service" | "workload" | "share" | "to"
+  >[];
+  /** The prediction covers every move of requests between workloads. */
+  readonly comparesDestinations: boolean;
+  /** Why all hosts must get the change at once. Absent: they need not. */
+  readonly withoutCanaries?: string | undefined;
+}
+
+export interface StagedRows {
+  readonly putStaged?: readonly StagedRecord[];
+  /** By id. */
+  readonly removeStaged?: readonly string[];
+}
+
+/** A step of `meshctl adopt --apply`. */
+export interface StepRecord extends PendingRecord {
   readonly checks: StepChecks;
   readonly content: StepContent;
   /** See PendingStep. */
   readonly isLocating?: boolean;
-  /** Both are empty once the step has ended. */
-  readonly put: readonly ResourceDocument[];
-  readonly remove: readonly ResourceKey[];
-  /**
-   * The resources of `put` that were already stored at the start (by refOf), and the version at
-   * that time.
-   */
-  readonly replaces: readonly string[];
-  readonly version: number;
-  /**
-   * Wall clock. The server undoes the step at `untilMs`; see registry/controllers/adopt-clock.ts.
-   */
-  readonly sinceMs: number;
-  readonly untilMs: number;
   /**
    * Client hosts that have recorded their baseline probe results (`ready`), and that have compared
    * them (`passed`).
@@ -137,7 +178,6 @@ export interface StepRecord {
   /** The `NAMESPACE/ACCOUNT` that the step granted, if the host did not have it before. */
   readonly granted?: string | undefined;
   readonly confirmedBy?: string;
-  readonly notes: readonly string[];
 }
 
 /** A join token. Only the hex SHA-256 of its secret is stored. */
@@ -235,6 +275,8 @@ export interface MeshState extends Position {
   readonly tasks?: readonly DiscoveredTask[];
   /** Sorted by revocationKey(), and may include expired ones; absent: none. */
   readonly revocations?: readonly Revocation[];
+  /** The latest staged changes, sorted by id; absent: none. */
+  readonly staged?: readonly StagedRecord[];
   /** Sorted by name. */
   readonly secrets: readonly SealedSecret[];
 }
@@ -254,7 +296,7 @@ export interface RevocationChange {
   readonly removeRevocations?: readonly string[];
 }
 
-export interface Commit extends DiscoveredChange, RevocationChange {
+export interface Commit extends DiscoveredChange, RevocationChange, StagedRows {
   /** The version the change was computed from. */
   readonly expectVersion: number;
   readonly put: readonly ResourceDocument[];
@@ -408,6 +450,12 @@ export interface Store {
   exchange(text: string, topic?: ExchangeTopic): Promise<readonly string[]>;
   close(): Promise<void>;
 }
+
+/** The stored resources, and those of a staged change, which agents may already run. */
+export const documentsInUse = ({ resources, staged = [] }: MeshState): ResourceDocument[] => [
+  ...resources.map(({ document }) => document),
+  ...staged.flatMap(({ put }) => put),
+];
 
 export const keyOf = (document: ResourceDocument): ResourceKey => ({
   apiVersion: document.apiVersion,

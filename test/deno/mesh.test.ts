@@ -56,6 +56,10 @@ function underDeno(runtime: string): void {
     expect(suite("security/root-rotation", "operator's CA|--compromised")).toBe(2);
   });
 
+  test("a staged change is committed across a server's restart, and a bad one is reverted", () => {
+    expect(suite("lifecycle/staged", "a good change|hang")).toBe(2);
+  });
+
   test("a server is backed up and restored at another address", () => {
     expect(suite("lifecycle/restore")).toBe(1);
   });

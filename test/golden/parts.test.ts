@@ -30,6 +30,7 @@ import { namesOf } from "../../agent/proxy/dns/server.ts";
 import { endpointPairsOf } from "../../agent/redirect/redirect-input.ts";
 import { fullTierTest } from "../support/base/full-tier.ts";
 import { stateFilesIn } from "../support/base/state-files.ts";
+import { pendingUnits } from "../support/server/pending-units.ts";
 import { ADDRESSES, ChangingMesh, HOST, NAMES, PORTS } from "./changing-mesh.ts";
 import { DENY_ALL, REFERRING, unitOf } from "./referring-units.ts";
 
@@ -306,9 +307,7 @@ test("a pending step is undone in packed services too", async () => {
   const host = new Host(0);
   await host.accept(1, unitsAt(1));
   const before = contentOf(host.snapshot);
-  const content = { resources: [], services: ["n"] };
-  const step = { host: "far", workload: { namespace: "default", serviceAccount: "n" }, content };
-  await host.accept(2, unitsAt(2, { hash: "step", body: JSON.stringify({ is: "step", step }) }));
+  await host.accept(2, pendingUnits(unitsAt(2), unitsAt(1)));
   expect(contentOf(host.snapshot)).not.toEqual(before);
   expect(await host.plane.fallBack()).toBe(true);
   expect(contentOf(host.snapshot)).toEqual(before);

@@ -3,8 +3,10 @@
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
 
 import * as z from "zod";
+import { parseDuration } from "../schema/duration.ts";
 import { headerFormat } from "../schema/header-text.ts";
 import { across, duration, fields, list, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
+import { isStageDuration, STAGE_RANGE } from "../staging/staged-change.ts";
 import { auditSettings } from "../telemetry/audit-sinks.ts";
 import { logProviders, meshFormat, meshLogFields } from "../telemetry/log-providers.ts";
 import { openTelemetryProvider } from "../telemetry/otlp-provider.ts";
@@ -230,6 +232,25 @@ export const meshConfigSpec = fields(
       .describe(
         "Not in Istio. The `iss` claim of JWT-SVIDs, and the URL at which verifiers find the OpenID discovery document. After a change, each verifier needs the new URL. Default: no claim and no document.",
       ),
+    staging: fields({
+      byDefault: z
+        .boolean()
+        .optional()
+        .describe(
+          "`meshctl apply` and `meshctl delete` stage each change, unless `--now` is given. Default: false.",
+        ),
+      stageDuration: duration
+        .refine((text) => {
+          const parsed = parseDuration(text);
+          return !parsed.ok || isStageDuration(parsed.value);
+        }, STAGE_RANGE)
+        .optional()
+        .describe(
+          "Duration of each of the three stages, from 2s to 10m. Longer stages detect smaller harm, and delay other staged changes. Default: 4s.",
+        ),
+    })
+      .optional()
+      .describe("Not in Istio. Settings of [staged changes](../tasks/staged-changes.md)."),
     audit: auditSettings
       .optional()
       .describe(

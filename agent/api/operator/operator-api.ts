@@ -6,6 +6,7 @@ import type { Problem } from "../../base/result.ts";
 import type { GatewayApiStatus } from "../gateway-api/status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
 import type { CaWarning, FailClosedResource } from "../session/session.ts";
+import type { StagedView } from "../staging/staged-change.ts";
 import type { LoggedRecord } from "./audit.ts";
 import type { Prediction } from "./prediction.ts";
 import type { Role } from "./roles.ts";
@@ -49,6 +50,8 @@ export interface ApplyResponse {
   /** Agents that ack this version run it. Unchanged if nothing changed. */
   readonly version: number;
   readonly results: readonly AppliedResource[];
+  /** Present if the change is staged. `results` then take effect only if it is committed. */
+  readonly staged?: StagedView | undefined;
   readonly warnings: readonly Problem[];
   /** Only with ?dryRun=1 or ?planId=. Absent: none. */
   readonly opened?: readonly OpenedWorkload[];

@@ -74,11 +74,7 @@ export interface StepRequest extends StepChecks {
 export interface StepContent {
   /** The process selector and address of the step's Workload. */
   readonly app?: Pick<WorkloadSpec, "process" | "address"> | undefined;
-  /**
-   * Resources (refOf) and service names that the step changes. Agents persist all other changes
-   * during the step.
-   */
-  readonly resources: readonly string[];
+  /** Names of the services that the step changes. */
   readonly services: readonly string[];
 }
 

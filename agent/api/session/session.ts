@@ -4,8 +4,8 @@
 
 import type { RolloutReport } from "../ironmesh/rollout-status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
+import type { PendingUnit, StageReport } from "../staging/stage-report.ts";
 import type { CallsReply } from "../telemetry/recorded-calls.ts";
-import type { PendingStep } from "./adoption.ts";
 import type { AcmeChallenge, HostCredential } from "./credentials.ts";
 import type { DecisionResponse } from "./decisions.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
@@ -100,8 +100,14 @@ export type UnitBody =
       readonly endpoints: readonly CatalogEndpoint[];
     }
   | { readonly is: "mesh"; readonly mesh: MeshSettings }
-  /** While a step of `meshctl adopt --apply` is pending. */
-  | { readonly is: "step"; readonly step: PendingStep };
+  /** While a change is pending. `units` holds the hashes of the units that it adds on this host. */
+  | { readonly is: "step"; readonly step: PendingUnit; readonly units: readonly string[] }
+  /** A unit that the pending change replaces or removes. It has no effect until an undo. */
+  | { readonly is: "fallback"; readonly unit: UnitBody };
+
+/** Bodies are canonical JSON, so these prefixes identify a unit without parsing it. */
+export const STEP_PREFIX = '{"is":"step"';
+export const FALLBACK_PREFIX = '{"is":"fallback","unit":';
 
 /**
  * A resource that runs in a stricter, fail-closed form, because a host cannot enforce parts of it.
@@ -273,6 +279,7 @@ export type AgentMessage =
   | EdgeReport
   /** Every second or so while a rollout has requests for both versions. */
   | RolloutReport
+  | StageReport
   | ReportReply
   | UpgradeReply
   | RevocationsReply

@@ -1,4 +1,4 @@
-// Shared parts of a `meshctl adopt` step: the host's dependencies, and the state of one running
+// Shared parts of a pending change: the host's dependencies, and the state of one running
 // step with its reports to the server.
 import type { AgentStatus } from "../../api/session/admin.ts";
 import {
@@ -9,6 +9,7 @@ import {
   type StepReport,
   type StepReportResponse,
 } from "../../api/session/adoption.ts";
+import type { PendingUnit, StageReport } from "../../api/staging/stage-report.ts";
 import type { Clock, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { TableView } from "../../observe/metrics/prometheus.ts";
@@ -37,6 +38,8 @@ export interface StepDeps {
   identities(): readonly IssuedIdentity[];
   hostAddresses(): readonly string[];
   series(): readonly TableView[];
+  /** Drops the report if no server is connected. */
+  reportStage(report: StageReport): void;
   /** Persists the running version. Resolves when it is on disk. */
   persist(): Promise<void>;
   /**
@@ -53,13 +56,13 @@ const POLL_INTERVAL_MS = 100;
 /** Thrown to abort a run whose step has ended. */
 export class StepOver extends Error {}
 
-export class StepRun {
+export class StepRun<Step extends PendingUnit = PendingStep> {
   /** The step as the server last sent it. */
-  step: PendingStep;
+  step: Step;
   isOver = false;
   readonly #deps: StepDeps;
 
-  constructor(step: PendingStep, deps: StepDeps) {
+  constructor(step: Step, deps: StepDeps) {
     this.step = step;
     this.#deps = deps;
   }

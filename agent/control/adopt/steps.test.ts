@@ -14,7 +14,7 @@ const STEP = {
   phase: "watching",
   withinMs: 60_000,
   probes: [],
-  content: { resources: [], services: [] },
+  content: { services: [] },
 } as unknown as PendingStep;
 
 /**
@@ -88,7 +88,7 @@ test("a probe targets the step's own app, not another program on the same port n
       {
         address: FIRST,
         ports: [{ port: 80, service: "app", kind: "http" }],
-        content: { app: { process: { user: "app" } }, resources: [], services: [] },
+        content: { app: { process: { user: "app" } }, services: [] },
       },
       { sockets, addresses: [FIRST, SECOND], owners: { uidOf: () => APP } },
     ).get(80);

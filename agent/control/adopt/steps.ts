@@ -1,8 +1,10 @@
-// Runs this agent's part in the steps of `meshctl adopt --apply`. Loaded when the first step
-// arrives. No host ever persists a pending step, so a restart or reboot starts without it.
-import { type PendingStep, undoAfterMs } from "../../api/session/adoption.ts";
+// Runs this agent's part in a pending change: a step of `meshctl adopt --apply`, or a staged change.
+// Loaded when the first one arrives. No host persists one, so a restart or reboot starts without it.
+import { undoAfterMs } from "../../api/session/adoption.ts";
+import type { PendingStage, PendingUnit } from "../../api/staging/stage-report.ts";
 import type { Timer } from "../../base/clock.ts";
 import { Comparison, callerChecks } from "./comparison.ts";
+import { reportStages } from "./stage-reporter.ts";
 import { report, type StepDeps, StepOver, StepRun } from "./step-run.ts";
 import { StepVerification } from "./step-verification.ts";
 
@@ -14,7 +16,7 @@ const OVERDUE = "the step is overdue, and the server has not undone it: check th
 
 export class Steps {
   readonly #deps: StepDeps;
-  #run: StepRun | undefined;
+  #run: StepRun<PendingUnit> | undefined;
   #verification: StepVerification | undefined;
   /** Undoes another host's step locally if the server stops responding. */
   #deadline: Timer | undefined;
@@ -31,10 +33,10 @@ export class Steps {
   }
 
   /** Call before a version with this step runs. */
-  evaluate(step: PendingStep): StepVerdict {
+  evaluate(step: PendingUnit): StepVerdict {
     if (step.phase === "preparing") return "settled"; // it changes no resource yet
     if (step.id === this.#overdueId) return { refusal: OVERDUE };
-    if (step.host !== this.#deps.host) return "pending";
+    if (!this.#isOwn(step)) return "pending";
     const state = this.#run?.step.id === step.id ? this.#verification?.state : undefined;
     if (state === "armed") return "pending";
     if (state === "confirmed") return "settled";
@@ -43,13 +45,13 @@ export class Steps {
   }
 
   /** Call when a version is served, with its step if it has one. */
-  update(step: PendingStep | undefined): void {
+  update(step: PendingUnit | undefined): void {
     if (step?.id !== this.#run?.step.id) this.stop();
     if (step === undefined) return;
     const run = this.#run ?? new StepRun(step, this.#deps);
     run.step = step;
     if (run !== this.#run) this.#startRun(run);
-    if (step.host === this.#deps.host || step.phase === "preparing") return;
+    if (this.#isOwn(step) || step.phase === "preparing") return;
     if (this.#deadline === undefined) this.#spawn(this.#enforceDeadline(run));
   }
 
@@ -59,11 +61,21 @@ export class Steps {
     this.#run = this.#verification = this.#deadline = this.#preparingAtMs = undefined;
   }
 
-  #startRun(run: StepRun): void {
-    const { step } = run;
+  /** True if this host's watchdog enforces the deadline. */
+  #isOwn(step: PendingUnit): boolean {
+    return "host" in step && step.host === this.#deps.host;
+  }
+
+  #startRun(run: StepRun<PendingUnit>): void {
     this.#run = run;
+    if (run.step.phase === "preparing") this.#preparingAtMs = this.#deps.clock.nowMs();
+    if ("stage" in run.step) this.#spawn(reportStages(run as StepRun<PendingStage>, this.#deps));
+    else this.#startProbes(run as StepRun);
+  }
+
+  #startProbes(run: StepRun): void {
+    const { step } = run;
     if (step.phase !== "preparing") return; // too late to record the baseline
-    this.#preparingAtMs = this.#deps.clock.nowMs();
     if (step.host === this.#deps.host) {
       this.#verification = new StepVerification(run, this.#deps);
       void this.#verification.serve();
@@ -74,7 +86,7 @@ export class Steps {
   #spawn(task: Promise<void>): void {
     task.catch((cause: unknown) => {
       if (!(cause instanceof StepOver))
-        this.#deps.log.error("internal error while running a step of `meshctl adopt`", {
+        this.#deps.log.error("internal error while running a pending change", {
           cause: String(cause),
         });
     });
@@ -85,7 +97,7 @@ export class Steps {
    * an agent that has undone it. Versions can arrive late and clocks can differ, so the agent
    * requests the remaining time and counts from when it sent that request.
    */
-  async #enforceDeadline(run: StepRun): Promise<void> {
+  async #enforceDeadline(run: StepRun<PendingUnit>): Promise<void> {
     const { clock, client } = this.#deps;
     const { id, withinMs } = run.step;
     const fullMs = undoAfterMs(run.step);

@@ -1,9 +1,10 @@
 // Tests how the agent validates, compiles, applies and stores config versions.
 import { beforeEach, expect, test } from "bun:test";
-import type { PendingStep } from "../../api/session/adoption.ts";
+import { pendingUnits } from "../../../test/support/server/pending-units.ts";
 import type { ConfigUnit, Manifest, SignedManifest, UnitBody } from "../../api/session/session.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import type { Problem } from "../../base/result.ts";
+import { sha256Hex } from "../../pki/sha256.ts";
 import { compile } from "../../policy/compile/compile.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { ConfigApplier } from "./applier.ts";
@@ -214,11 +215,6 @@ test("two concurrent versions are validated in order", async () => {
 });
 
 test("an undo or a restart drops the pending step and keeps other changes made meanwhile", async () => {
-  const step = {
-    host: "db",
-    workload: { namespace: "default", name: "a", serviceAccount: "a" },
-    content: { resources: ["security.istio.io/AuthorizationPolicy/default/a"], services: ["a"] },
-  } as unknown as PendingStep;
   const policy = (hash: string, name: string): ConfigUnit => {
     const type = { apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" };
     const resource = { ...type, metadata: { name, namespace: "default" }, spec: {} };
@@ -226,8 +222,10 @@ test("an undo or a restart drops the pending step and keeps other changes made m
   };
   const accept = (version: number, ...units: readonly ConfigUnit[]) =>
     applier.accept(...versionOf(1, version, [...arrived(...units).keys()]), arrived(...units));
-  const ofStep = [MESH, policy("new a", "a"), EMPTY, unitOf("step", { is: "step", step })];
-  await accept(1, MESH, policy("old a", "a"), policy("deleted", "b"));
+  const { body } = policy("", "a");
+  const old = { hash: sha256Hex(Buffer.from(body)), body };
+  const ofStep = pendingUnits([MESH, policy("new a", "a"), EMPTY], [MESH, old]);
+  await accept(1, MESH, old, policy("deleted", "b"));
   await accept(2, ...ofStep, policy("deleted", "b"));
   expect(world.compiledAnew).toBe(2);
   await accept(3, ...ofStep, policy("lockdown", "c"));
@@ -237,7 +235,11 @@ test("an undo or a restart drops the pending step and keeps other changes made m
   await restarted.bootSources();
   expect(await applier.fallBack()).toBe(true);
   for (const { unitHashes, position } of [restarted, applier])
-    expect([position.version, ...unitHashes]).toEqual([1, "mesh", "lockdown", "old a"]);
+    expect([position.version, ...unitHashes]).toEqual([1, "mesh", old.hash, "lockdown"]);
+  // A host that joins during the step has never seen the replaced policy.
+  applier = new World().open();
+  await accept(2, ...ofStep);
+  expect([await applier.fallBack(), ...applier.unitHashes]).toEqual([true, "mesh", old.hash]);
 });
 
 test("an old process applies the serving agent's versions, including rollbacks, and stores none", async () => {

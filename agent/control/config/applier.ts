@@ -6,8 +6,13 @@
 //
 // The last good version is persisted soon afterwards, and the agent starts from it. Sockets and
 // signatures are handled by the server session.
-import type { PendingStep } from "../../api/session/adoption.ts";
-import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
+import {
+  type ConfigUnit,
+  type Manifest,
+  type SignedManifest,
+  STEP_PREFIX,
+} from "../../api/session/session.ts";
+import type { PendingUnit } from "../../api/staging/stage-report.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { Serial } from "../../base/serial.ts";
@@ -67,16 +72,16 @@ export interface ConfigApplierDeps {
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
   /** Called after each attempt to write a version. */
   onWritten?(): void;
-  /** If absent, versions with a pending step of `meshctl adopt` are rejected. */
+  /** If absent, versions with a pending change are rejected. */
   readonly steps?: StepGate | undefined;
   readonly log: Log;
 }
 
 export interface StepGate {
   /** `pending` means that the version runs, but is not written to disk until persist(). */
-  evaluate(step: PendingStep): Promise<"settled" | "pending" | { readonly refusal: string }>;
+  evaluate(step: PendingUnit): Promise<"settled" | "pending" | { readonly refusal: string }>;
   /** Called when a version from the server is served. */
-  update(step: PendingStep | undefined): void;
+  update(step: PendingUnit | undefined): void;
 }
 
 /** Compiles with a lazily loaded compiler, which keeps it and its dependencies out of startup. */
@@ -287,12 +292,11 @@ export class ConfigApplier {
     if (typeof verdict !== "string")
       return err({
         is: "refused",
-        reasons: [verdict?.refusal ?? "this process cannot run adoption steps"],
+        reasons: [verdict?.refusal ?? "this process cannot run pending changes"],
       });
     const accepted = await this.#run(change.value, signed, verdict === "pending");
     if (accepted.ok) steps?.update(step);
-    if (accepted.ok && step !== undefined && verdict === "pending")
-      await this.#storeWithout(step, manifest);
+    if (accepted.ok && verdict === "pending") await this.#storeWithout(manifest);
     return accepted;
   }
 
@@ -300,9 +304,9 @@ export class ConfigApplier {
    * Persists the running version without its pending step. The result has an older version number
    * and no signature, because the server never issued it.
    */
-  async #storeWithout(step: PendingStep, pending: Manifest): Promise<void> {
+  async #storeWithout(pending: Manifest): Promise<void> {
     const { withoutStep } = await import("./without-step.ts");
-    const units = withoutStep(step, unitsIn(this.#running), unitsIn(this.#settled));
+    const units = withoutStep(unitsIn(this.#running), unitsIn(this.#settled));
     if (units === undefined) return;
     const older = this.#settled?.manifest.parsed ?? { ...pending, version: pending.version - 1 };
     const manifest = { ...older, units: units.map(({ hash }) => hash) };
@@ -430,13 +434,9 @@ export const reasonsOf = (rejection: VersionRejection): readonly string[] =>
     ? rejection.reasons
     : [`${rejection.count} units of the version are missing`];
 
-/**
- * Finds the pending step. Bodies are canonical JSON, so `is` precedes `step` and no other unit
- * needs parsing.
- */
-function stepIn({ added, removed, running }: VersionChange): PendingStep | undefined {
+function stepIn({ added, removed, running }: VersionChange): PendingUnit | undefined {
   const unit = [...added, ...(running?.cache.core.values() ?? [])].find(
-    ({ hash, body }) => body.startsWith('{"is":"step"') && !removed.includes(hash),
+    ({ hash, body }) => body.startsWith(STEP_PREFIX) && !removed.includes(hash),
   );
-  return unit && (JSON.parse(unit.body) as { readonly step: PendingStep }).step;
+  return unit && (JSON.parse(unit.body) as { readonly step: PendingUnit }).step;
 }

@@ -194,6 +194,7 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
         endpoints.set(body.service, body.endpoints);
         break;
       case "step":
+      case "fallback":
         break;
       default:
         unknownKinds.add(String((body as { is: unknown }).is).slice(0, 64));

@@ -1,68 +1,33 @@
-// Removes a pending step of `meshctl adopt` from a version. Agents persist the result and revert to
-// it, so an undo or restart loses no other change made during the step. Pure.
+// Removes the pending change from a version. Agents persist the result and revert to it, so an undo
+// or restart loses no other change made meanwhile. The server sends the exact difference
+// (registry/model/pending/overlay.ts), so this also works on a host that had no earlier version. Pure.
+import {
+  type ConfigUnit,
+  FALLBACK_PREFIX,
+  STEP_PREFIX,
+  type UnitBody,
+} from "../../api/session/session.ts";
+import { sha256Hex } from "../../pki/sha256.ts";
 
-import type { WorkloadSpec } from "../../api/ironmesh/workload.ts";
-import { refOf } from "../../api/resource.ts";
-import type { PendingStep } from "../../api/session/adoption.ts";
-import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
-
-/**
- * `settled` holds the last units without the step. Returns undefined if only the step differs from
- * them.
- */
+/** `settled` holds the last units without the change. Returns undefined if they are still current. */
 export function withoutStep(
-  step: PendingStep,
   pending: readonly ConfigUnit[],
   settled: readonly ConfigUnit[],
 ): readonly ConfigUnit[] | undefined {
-  const [added, gone] = [onlyIn(pending, settled), onlyIn(settled, pending)];
-  const changed = [...added, ...gone];
-  const keys = new Set(changed.flatMap(({ body }) => (isOfStep(body, step) ? keyOf(body) : [])));
-  const ofStep = (some: typeof changed): readonly ConfigUnit[] =>
-    some.flatMap(({ unit, body }) => (keys.has(keyOf(body)) ? unit : []));
-  const [dropped, restored] = [new Set(ofStep(added)), ofStep(gone)];
-  if (dropped.size + restored.length === changed.length) return undefined;
-  return [...pending.filter((unit) => !dropped.has(unit)), ...restored];
+  const added = new Set(pending.filter(isStep).flatMap(addedBy));
+  const units = pending.filter((one) => !isStep(one) && !added.has(one.hash)).map(unwrapped);
+  const known = new Set(settled.filter((one) => !isStep(one)).map(({ hash }) => hash));
+  const isSame = units.length === known.size && units.every(({ hash }) => known.has(hash));
+  return isSame ? undefined : units;
 }
 
-function onlyIn(units: readonly ConfigUnit[], others: readonly ConfigUnit[]) {
-  const known = new Set(others.map(({ hash }) => hash));
-  return units
-    .filter(({ hash }) => !known.has(hash))
-    .map((unit) => ({ unit, body: JSON.parse(unit.body) as UnitBody }));
-}
+const isStep = ({ body }: ConfigUnit): boolean => body.startsWith(STEP_PREFIX);
 
-/** A key that is the same for all versions of one unit. */
-function keyOf(body: UnitBody): string {
-  if (body.is === "resource") return refOf(body.resource);
-  if (body.is === "service") return `service ${body.service.host}`;
-  return body.is === "endpoints" ? `endpoints ${body.service}` : body.is;
-}
+const addedBy = ({ body }: ConfigUnit): readonly string[] =>
+  (JSON.parse(body) as Extract<UnitBody, { is: "step" }>).units;
 
-/** The step's grant also activates other Workloads and WorkloadGroups of its account on its host. */
-function isOfStep(body: UnitBody, { host, workload, content }: PendingStep): boolean {
-  const isGranted = (namespace: string, serviceAccount: string): boolean =>
-    namespace === workload.namespace && serviceAccount === workload.serviceAccount;
-  const isOwn = (service: string): boolean =>
-    content.services.some((name) => service.startsWith(`${name}.${workload.namespace}.`));
-  switch (body.is) {
-    case "resource": {
-      const { kind, metadata, spec } = body.resource;
-      if (content.resources.includes(refOf(body.resource))) return true;
-      if (kind !== "Workload") return false;
-      const { hosts, serviceAccount } = spec as WorkloadSpec;
-      return hosts?.includes(host) === true && isGranted(metadata.namespace, serviceAccount);
-    }
-    case "service":
-      return isOwn(body.service.host);
-    case "endpoints":
-      return (
-        isOwn(body.service) ||
-        body.endpoints.some(
-          (one) => one.host === host && isGranted(one.namespace, one.serviceAccount),
-        )
-      );
-    default:
-      return body.is === "step";
-  }
+function unwrapped(unit: ConfigUnit): ConfigUnit {
+  if (!unit.body.startsWith(FALLBACK_PREFIX)) return unit;
+  const body = unit.body.slice(FALLBACK_PREFIX.length, -1);
+  return { hash: sha256Hex(new TextEncoder().encode(body)), body };
 }

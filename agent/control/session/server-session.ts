@@ -28,6 +28,7 @@ import {
 import type { TapResult } from "../../api/session/taps.ts";
 import type { TrustUpdate } from "../../api/session/trust.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
+import type { StageReport } from "../../api/staging/stage-report.ts";
 import { CALLS_FEATURE, type CallRecord } from "../../api/telemetry/recorded-calls.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import { messageOf } from "../../base/errors.ts";
@@ -206,7 +207,7 @@ export class ServerSession {
   }
 
   /** Returns false if no server is connected. The report is then dropped. */
-  report(report: EdgeReport | RolloutReport): boolean {
+  report(report: EdgeReport | RolloutReport | StageReport): boolean {
     const attempt = this.#attempt;
     if (attempt === undefined || this.#status.state !== "open") return false;
     this.#send(attempt, report);

@@ -145,6 +145,7 @@ export class RequestFamily {
   readonly #labels: SeriesLabels;
   readonly #known: RequestSeries[] = [];
   #last: RequestSeries | undefined;
+  #stalls: Counter | undefined;
   /** gRPC message counters, created on first use. */
   #requestMessages: Counter | undefined;
   #responseMessages: Counter | undefined;
@@ -185,6 +186,12 @@ export class RequestFamily {
       this.#responseMessages ??= this.#messageCounter("istio_response_messages_total");
       this.#responseMessages.add(responses);
     }
+  }
+
+  /** Counts a request that still waits for its response. */
+  stalled(): void {
+    this.#stalls ??= this.#table.counter("ironmesh_request_stalls_total", this.#labels);
+    this.#stalls.add();
   }
 
   #messageCounter(name: string): Counter {

@@ -536,6 +536,10 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     jwtIssuer: "text",
     audit: "mapping",
   },
+  "MeshConfig.staging": {
+    byDefault: "boolean",
+    stageDuration: "time",
+  },
   "Workload": {
     hosts: "list",
     serviceAccount: "text",

@@ -40,6 +40,9 @@ import { type ResponseSink, ResponseWriter } from "./response-writer.ts";
 import type { FilteredExchange, StreamFilter } from "./stream-filter.ts";
 import { isForwardableStatus, isValidUpgrade, type Upgrade } from "./tunnel.ts";
 
+/** When a request without a response counts in `ironmesh_request_stalls_total`. */
+const STALL = { afterMs: 1_000, everyMs: 500, untilMs: 10_000 };
+
 const NEVER = Number.POSITIVE_INFINITY;
 const UNAUTHORIZED = 401;
 
@@ -63,6 +66,7 @@ export interface Downstream extends Requester, ResponseSink {
     headEnd: number,
     end: number,
   ): void;
+  recordStall(exchange: Exchange): void;
   record(exchange: Exchange): void;
   recordMessages(exchange: Exchange): void;
   recordRetry(exchange: Exchange): void;
@@ -134,6 +138,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   #headDueMs = NEVER;
   /** First the end of the fault delay, then the route's timeout. */
   #totalDueMs = NEVER;
+  #stallDueMs = NEVER;
 
   constructor(context: RequestContext) {
     this.#context = context;
@@ -214,6 +219,8 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     this.grpc.forget();
     this.attempts.reset();
     this.response.reset();
+    this.#stallDueMs = nowMs + STALL.afterMs;
+    this.arm(this.#stallDueMs);
   }
 
   /** For `takesWeb`, see GrpcCall. */
@@ -670,6 +677,20 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
 
   onDue(): void {
     this.#downstream?.requestDue();
+    this.#countStall();
+  }
+
+  /** Other metrics count a request only at its end, so they never show one that hangs. */
+  #countStall(): void {
+    const isWaiting =
+      this.state === "trying" || this.state === "delayed" || this.paused !== undefined;
+    if (!isWaiting || this.#stallDueMs > this.startMs + STALL.untilMs) return;
+    const nowMs = this.#context.nowMs();
+    if (nowMs >= this.#stallDueMs) {
+      this.#stallDueMs = nowMs + STALL.everyMs;
+      this.#downstream?.recordStall(this);
+    }
+    this.arm(this.#stallDueMs);
   }
 
   /** Handles the deadlines that have passed. */

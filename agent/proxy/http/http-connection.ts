@@ -27,7 +27,7 @@ import type { HttpContext } from "./http-context.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
 import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
 import { localReply } from "./request/traffic-plan.ts";
-import { countMessages, countRetry, endRequest } from "./request-end.ts";
+import { countMessages, countRetry, countStall, endRequest } from "./request-end.ts";
 import { QueuedRouting } from "./routing-queue.ts";
 import { openTunnel, type Upgrade } from "./tunnel.ts";
 
@@ -418,6 +418,10 @@ export class HttpConnection
 
   resumeRequest(): void {
     if (this.#state === "body") this.#resume();
+  }
+
+  recordStall(exchange: Exchange): void {
+    countStall(this.#handler, exchange);
   }
 
   record(exchange: Exchange): void {

@@ -78,3 +78,7 @@ export function countMessages(
   const call = new EndedCall(exchange, downstream, handler, family.traffic, durationMs, clock);
   accessLog.tags.messages(family.traffic, call, requests, responses);
 }
+
+export function countStall(handler: RequestHandler, exchange: Exchange): void {
+  handler.familyOf(exchange)?.stalled();
+}

@@ -6,8 +6,8 @@ import { readWorkload, refOf, specOf, titleOf } from "../../../agent/api/resourc
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { MeshSettings } from "../../../agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
-import { withPendingStep } from "../../model/adoption-steps.ts";
 import type { Edit } from "../../model/edits.ts";
+import { type PendingChange, withOverlay } from "../../model/pending/pending-change.ts";
 import type { MeshState } from "../../store/store.ts";
 import { isGateway } from "../dry-compile-slice.ts";
 import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "../work-limit.ts";
@@ -41,12 +41,13 @@ export async function reviewChange(
   state: MeshState,
   request: ReviewRequest | undefined,
   mesh: MeshSettings,
+  pending?: PendingChange,
 ): Promise<Result<Review, Rejection>> {
   if (request === undefined) return ok({ warnings: [] });
   const { edits, isDryRun } = request;
   const found = new Map<string, Problem>();
-  // A pending step is later committed or reverted without a check, so both outcomes must pass.
-  for (const base of new Set([state, withPendingStep(state)]))
+  // A pending change is later committed or reverted without a check, so both outcomes must pass.
+  for (const base of new Set([state, withOverlay(state, pending)]))
     for (const one of await testProblems(base, request, mesh)) found.set(JSON.stringify(one), one);
   const errors = [...found.values()].filter(({ severity }) => severity === "error");
   if (errors.length > 0)

@@ -44,7 +44,9 @@ export function moduleRoutes({ store, issuer, hub, clock, library }: ModuleRoute
       const body = await readBody(c, partBody);
       if (!body.ok) return body.error;
       const { sha256, offset } = body.value;
-      const documents = hub.latest?.documentsFor(host.value.name) ?? [];
+      const documents = [hub.latest, hub.latest?.overlay?.stored].flatMap(
+        (one) => one?.documentsFor(host.value.name) ?? [],
+      );
       if (!documents.some((one) => pinnedModules(one).includes(sha256)))
         return refuse(c, 404, "not_found", "no resource of this host pins that module");
       const bytes = await library.readCached(sha256);

@@ -26,7 +26,8 @@ import {
 import { err, type Result } from "../../../agent/base/result.ts";
 import type { Issuer } from "../../ca/issuer.ts";
 import { problemsOfAccounts } from "../../ca/join-tokens.ts";
-import type { AdoptController, StepRefusal } from "../../controllers/adopt-controller.ts";
+import type { AdoptController } from "../../controllers/adopt-controller.ts";
+import type { StepRefusal } from "../../controllers/pending-changes.ts";
 import type { Hub } from "../../push/hub.ts";
 import type { HostRecord, Store } from "../../store/store.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";

@@ -9,7 +9,7 @@ import type { Result } from "../../../agent/base/result.ts";
 import { fetchKeys } from "../../../agent/pki/fetch-keys.ts";
 import { keyUrlsOf } from "../../../agent/policy/compile/workloads/request-authentication.ts";
 import type { Issuer } from "../../ca/issuer.ts";
-import type { Store } from "../../store/store.ts";
+import { documentsInUse, type Store } from "../../store/store.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse } from "../errors.ts";
 import { hostOf } from "../host-of.ts";
 import type { Bindings } from "../peer.ts";
@@ -49,9 +49,8 @@ export function issuerKeyRoutes({ store, issuer, clock }: IssuerKeysDeps) {
       const body = await readBody(c, keysBody);
       if (!body.ok) return body.error;
       const { url } = body.value;
-      const { resources } = await store.state();
-      const isNamed = resources.some(
-        ({ document }) =>
+      const isNamed = documentsInUse(await store.state()).some(
+        (document) =>
           document.kind === "RequestAuthentication" &&
           keyUrlsOf(readRequestAuthentication(document)).includes(url),
       );

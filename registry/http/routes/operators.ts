@@ -27,6 +27,7 @@ import { DOCUMENTS_PER_APPLY_MAX } from "../../changes/check-documents.ts";
 import type { ApplyRequest, Refusal } from "../../changes/mesh.ts";
 import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
 import { WORK_MAX, WorkLimit } from "../../changes/work-limit.ts";
+import { applyOrStage, type StagedApplyDeps } from "../../controllers/staging/staged-apply.ts";
 import { hasStatus, statusesOf } from "../../diagnose/gateway-api/statuses.ts";
 import type { EditCheck } from "../../model/edits.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
@@ -46,6 +47,7 @@ import { type RevocationRoutesDeps, revocationRoutes } from "../revocation/route
 import { type RotationRoutesDeps, rotationRoutes } from "../rotation/routes.ts";
 import { type ServerRoutesDeps, serverRoutes } from "../servers/routes.ts";
 import { type SpiffeRoutesDeps, spiffeOperatorRoutes } from "../spiffe/routes.ts";
+import { stageRoutes, stagingOf } from "../staging/routes.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access.ts";
 import { type AdoptionDeps, adoptionRoutes } from "./adoption.ts";
 import { type AuditRoutesDeps, auditRoutes } from "./audit.ts";
@@ -65,6 +67,7 @@ export interface OperatorRoutesDeps
   extends GraphDeps,
     AccessRoutesDeps,
     AdoptionDeps,
+    Pick<StagedApplyDeps, "pending" | "stages">,
     AuditRoutesDeps,
     OperatorAuthDeps,
     HostRoutesDeps,
@@ -117,6 +120,7 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", revocationRoutes(deps))
     .route("/", hostRoutes(deps))
     .route("/", adoptionRoutes(deps))
+    .route("/", stageRoutes(deps))
     .route("/", credentialRoutes(deps))
     .route("/", graphRoutes(deps))
     .route("/", explainRoutes(deps))
@@ -191,7 +195,9 @@ async function applyAs(
   const isUnchecked = !isAdmin(roles) && isDryRun && writableNamespaces(roles).length === 0;
   const check = isUnchecked ? undefined : await checkFor(roles, deps);
   const isByWriter = check !== undefined && !isAdmin(roles);
-  const applied = await deps.mesh.apply({
+  const staging = stagingOf(c);
+  if (!staging.ok) return staging.error;
+  const request: ApplyRequest = {
     ...change,
     user,
     isDryRun,
@@ -203,7 +209,8 @@ async function applyAs(
     isByAdmin: isAdmin(roles),
     predictsFor: roles,
     ignoresProviderHeaders: !isAdmin(roles),
-  });
+  };
+  const applied = await applyOrStage(request, staging.value, deps);
   if (!applied.ok) return refuseChange(c, applied.error);
   if (isByWriter && !isDryRun)
     deps.limits.wrote(
@@ -389,6 +396,14 @@ function errorResponseOf({
         409,
         code,
         "nothing was changed: the deletions or the opened workloads differ from the dry run. Run the command again",
+      ];
+    case "change_pending":
+      return [409, code, "nothing was changed: another change is pending. Wait, or use --now"];
+    case "unconfirmed":
+      return [
+        409,
+        code,
+        "nothing was changed: this change breaks live calls. Confirm that with --yes",
       ];
     case "conflict":
       return [409, code, "conflict with concurrent changes to the mesh: try again"];

@@ -21,6 +21,7 @@ const COLUMNS: Readonly<Record<Table, (value: never) => SQLInputValue[]>> = {
   operator: asRecord,
   discovered: asRecord,
   task: asRecord,
+  staged: asRecord,
   revocation: asRecord,
   secret: ({ sealed }: SealedSecret) => [sealed],
 };

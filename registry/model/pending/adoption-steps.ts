@@ -1,32 +1,21 @@
-// The server's state machine for a step of `meshctl adopt --apply`. Pure: Mesh computes each change
-// inside its transaction. A pending step is stored in its host's record, and its resources overlay
-// the stored ones. They are stored only once the step is confirmed, so an undo deletes no resource
-// and overwrites no operator's edit.
+// The server's state machine for a step of `meshctl adopt --apply`, which is a pending change
+// (pending-change.ts). A step is stored in its host's record. Pure.
 
-import { readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
-import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { readWorkload } from "../../../agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import {
   isPendingPhase,
   NOTES_MAX,
-  type PendingStep,
   type StepChecks,
   type StepContent,
   type StepReport,
   type StepView,
   stepTitle,
   undoAfterMs,
-} from "../../agent/api/session/adoption.ts";
-import {
-  type HostRecord,
-  keyOf,
-  keyText,
-  type MeshState,
-  type ResourceKey,
-  type StepRecord,
-} from "../store/store.ts";
-import { editLines } from "./edit-lines.ts";
-import { editsOf } from "./edits.ts";
+} from "../../../agent/api/session/adoption.ts";
+import type { HostRecord, MeshState, StepRecord } from "../../store/store.ts";
+import { commitPending, NO_CHANGE, type PendingChange, type StepChange } from "./pending-change.ts";
 
 /** Time for the host to record its baseline probe results and arm its dead-man's switch. */
 export const PREPARES_MAX_MS = 60_000;
@@ -35,40 +24,30 @@ const CALLERS_READY_MAX_MS = 25_000;
 
 export type StepHost = HostRecord & { readonly step: StepRecord };
 
-export interface StepChange {
-  readonly put: readonly ResourceDocument[];
-  readonly remove: readonly ResourceKey[];
-  readonly putHosts: readonly HostRecord[];
-  /** Audit lines. Empty: nothing changes. */
-  readonly actions: readonly string[];
-}
-
-export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], actions: [] };
-
 /** The host with the pending step. The mesh has at most one. */
 export const pendingIn = (hosts: readonly HostRecord[]): StepHost | undefined =>
   hosts.find((host): host is StepHost => !!host.step && isPendingPhase(host.step.phase));
 
-/** Overlays the pending step's resources, which gives the state that agents run. */
-export function withPendingStep(state: MeshState): MeshState {
-  const step = pendingIn(state.hosts)?.step;
-  if (step === undefined || step.phase === "preparing") return state;
-  const resources = new Map(state.resources.map((one) => [keyText(keyOf(one.document)), one]));
-  for (const key of step.remove) resources.delete(keyText(key));
-  for (const document of step.put)
-    resources.set(keyText(keyOf(document)), { document, revision: step.version });
-  const sorted = [...resources].sort(([a], [b]) => (a < b ? -1 : 1));
-  return { ...state, resources: sorted.map(([, resource]) => resource) };
-}
-
-/** The pending step in the form that agents receive. */
-export function stepUnitOf(hosts: readonly HostRecord[]): PendingStep | undefined {
-  const host = pendingIn(hosts);
-  if (host === undefined || !isPendingPhase(host.step.phase)) return undefined;
-  const { id, phase, checks, confirmedBy, content, isLocating } = host.step;
-  const address = host.addresses[0] ?? "";
+export function pendingStep(host: StepHost): PendingChange {
+  const { step } = host;
+  const { id, by, checks, confirmedBy, content, isLocating } = step;
+  const phase = isPendingPhase(step.phase) ? step.phase : "preparing";
+  const [address = ""] = host.addresses;
   const isConfirmed = confirmedBy !== undefined;
-  return { ...checks, id, phase, address, isConfirmed, content, isLocating };
+  return {
+    record: step,
+    title: "the pending step of `meshctl adopt --apply`",
+    deadlineMs: phase === "preparing" ? PREPARES_MAX_MS : undoAfterMs(checks),
+    busyMessage: (seconds) =>
+      `${by} is adopting ${stepTitle(checks)}, with up to ${seconds} s left: wait, or run \`meshctl adopt --undo\``,
+    overdueNotes: () => overdueNotes(host),
+    unitFor: () => ({ ...checks, id, phase, address, isConfirmed, content, isLocating }),
+    dependsOn: (document) => isPolicyOf(step, document),
+    end: (last, notes) =>
+      last === "undone"
+        ? undoStep(host, notes)
+        : updateStep(host, { phase: last, put: [], remove: [], notes }, last),
+  };
 }
 
 /** `touched`: the step's resources, and the stored ones that it replaces or removes. */
@@ -79,7 +58,6 @@ export function contentOf(checks: StepChecks, touched: readonly ResourceDocument
   const services = workloads.flatMap((one) => readWorkload(one).services ?? []);
   return {
     app: process && { process, address },
-    resources: [...new Set(touched.map(refOf))],
     services: [...new Set(services.map(({ name }) => name))],
   };
 }
@@ -107,41 +85,8 @@ export function undoStep(host: StepHost, notes: readonly string[]): StepChange {
   return updateStep({ ...host, serviceAccounts }, change, `undone: ${notes[0] ?? "no reason"}`);
 }
 
-/**
- * The undo that must be committed with this resource change, if any. The step would hide an edit of
- * its own resources, and a policy for its Workload changes what its probes compare. Agents persist
- * every other change during the step (agent/control/config/without-step.ts).
- */
-export function undoForEdit(
-  { hosts, resources }: MeshState,
-  { put, remove, putHosts }: Omit<StepChange, "actions">,
-  user: string,
-): StepChange | undefined {
-  const host = pendingIn(hosts);
-  if (host === undefined || putHosts.some(({ name }) => name === host.name)) return undefined;
-  const keys = new Set([...put.map(keyOf), ...remove].map(keyText));
-  if (keys.size === 0) return undefined;
-  const replaced = resources.flatMap(({ document }) =>
-    keys.has(keyText(keyOf(document))) ? document : [],
-  );
-  const edited = [...put, ...replaced].find((document) => concerns(document, host.step));
-  return edited && undoStep(host, [`${user} changed ${titleOf(edited)} during the step`]);
-}
-
-/** The undo that must remain possible after this change. Undefined: no step is applied, or the change edits no resource, or it ends the step. */
-export function laterUndo(
-  { hosts }: MeshState,
-  { put, remove, putHosts }: Omit<StepChange, "actions">,
-): StepChange | undefined {
-  const host = pendingIn(hosts);
-  if (host === undefined || host.step.phase === "preparing") return undefined;
-  const isEnded = putHosts.some(({ name }) => name === host.name);
-  return isEnded || put.length + remove.length === 0 ? undefined : undoStep(host, []);
-}
-
-function concerns(document: ResourceDocument, { put, remove, content }: StepRecord): boolean {
-  const { kind, metadata, spec } = document;
-  if ([...put.map(keyOf), ...remove].map(keyText).includes(keyText(keyOf(document)))) return true;
+/** A policy for the step's Workload changes what its probes compare. */
+function isPolicyOf({ put }: StepRecord, { kind, metadata, spec }: ResourceDocument): boolean {
   if (kind !== "AuthorizationPolicy" && kind !== "PeerAuthentication") return false;
   const { selector } = spec as { selector?: { matchLabels?: Record<string, string> } };
   return put.some(
@@ -155,7 +100,7 @@ function concerns(document: ResourceDocument, { put, remove, content }: StepReco
 }
 
 /** Notes that explain why the step timed out. */
-export function overdueNotes({ name, step }: StepHost): readonly string[] {
+function overdueNotes({ name, step }: StepHost): readonly string[] {
   if (step.phase === "preparing")
     return [`${name} did not arm its dead-man's switch: its agent is not connected`];
   const silent = callersOf(step).filter((one) => !step.passed.includes(one));
@@ -206,7 +151,7 @@ export function applyStepReport(
   if (isOwn && event === "applied" && step.phase === "applying")
     return updateStep(host, { phase: "watching", notes: allNotes }, "applied");
   if (isOwn && event === "confirmed" && step.phase !== "preparing")
-    return confirmed(state, host, allNotes);
+    return commitPending(state, pendingStep(host), allNotes, nowMs);
   return NO_CHANGE;
 }
 
@@ -263,22 +208,4 @@ function armed(host: StepHost, nowMs: number): StepChange {
     },
     granted === undefined ? "armed" : `armed, grant ${granted} to host ${host.name}`,
   );
-}
-
-function confirmed(state: MeshState, host: StepHost, notes: readonly string[]): StepChange {
-  const { put, remove, version } = host.step;
-  const touched = new Set([...put.map(keyOf), ...remove].map(keyText));
-  const edited = state.resources.find(
-    ({ document, revision }) => revision > version && touched.has(keyText(keyOf(document))),
-  );
-  const stored = new Set(state.resources.map(({ document }) => refOf(document)));
-  const deleted = put.find(
-    (one) => host.step.replaces.includes(refOf(one)) && !stored.has(refOf(one)),
-  );
-  const changed = edited?.document ?? deleted;
-  if (changed !== undefined)
-    return undoStep(host, [`an operator changed ${titleOf(changed)} during the step`]);
-  const change = updateStep(host, { phase: "confirmed", put: [], remove: [], notes }, "confirmed");
-  const edits = editLines(editsOf(state, put, remove));
-  return { ...change, put, remove, actions: [...change.actions, ...edits] };
 }

@@ -1,0 +1,67 @@
+// The rules for a change that arrives while another one is pending. It never waits. It undoes the
+// pending change if the two conflict, and it must stay valid whether that one is committed or undone.
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import type { Problem } from "../../../agent/base/result.ts";
+import { type EditCheck, editsOf, refusedEdits } from "../../model/edits.ts";
+import { pendingOf } from "../../model/pending/current.ts";
+import {
+  type PendingChange,
+  type StepChange,
+  withOverlay,
+} from "../../model/pending/pending-change.ts";
+import type { MeshState } from "../../store/store.ts";
+
+export interface OtherChange {
+  readonly change: StepChange;
+  readonly problems: readonly Problem[];
+  /** All resources of an apply, including the unchanged ones. */
+  readonly applied?: readonly ResourceDocument[];
+  /** Absent: the author may change everything. */
+  readonly check?: EditCheck | undefined;
+}
+
+/** The pending change, unless `change` writes its record. */
+export function pendingBeside(state: MeshState, change: StepChange): PendingChange | undefined {
+  const pending = pendingOf(state);
+  const records = [...(change.putStaged ?? []), ...change.putHosts.map(({ step }) => step)];
+  return records.some((one) => one?.id === pending?.record.id) ? undefined : pending;
+}
+
+/** Adds the undo of the pending change to the same transaction. */
+export function withUndo<T extends OtherChange>(
+  other: T,
+  pending: PendingChange,
+  note: string,
+  nowMs: number,
+): T {
+  const { change, problems } = other;
+  const undo = pending.end("undone", [note], nowMs);
+  const reason = `this change undoes ${pending.title}`;
+  return {
+    ...other,
+    change: {
+      ...undo,
+      ...change,
+      putHosts: [...change.putHosts, ...undo.putHosts],
+      actions: [...change.actions, ...undo.actions],
+    },
+    problems: [...problems, { path: "", reason, severity: "warning" }],
+  };
+}
+
+/** Two changes may each be within a role, and exceed it together. */
+export function refusedWithPending(
+  state: MeshState,
+  pending: PendingChange,
+  { change, check }: OtherChange,
+): readonly Problem[] {
+  if (check === undefined) return [];
+  const overlaid = withOverlay(state, pending);
+  return refusedEdits(check, editsOf(overlaid, change.put, change.remove), overlaid);
+}
+
+export const needsPending = ({ title }: PendingChange): Problem => ({
+  path: "",
+  reason: `this change is valid only with ${title}: repeat it after that one is committed`,
+  severity: "error",
+});

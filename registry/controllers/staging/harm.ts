@@ -1,0 +1,137 @@
+// Finds the outcomes that a staged change has made more frequent. A rise is harm if it is large,
+// is unlikely by chance, persists, and is absent on the hosts without the change. Pure.
+import { OUTCOME } from "../../../agent/api/staging/stage-report.ts";
+import { isError, type Period, type Sample, type Samples } from "./samples.ts";
+
+/**
+ * The least G statistic. Chance reaches 20 in 4 of a million tests, and one change causes up to a
+ * few thousand correlated tests.
+ */
+export const CERTAIN = 20;
+/** Chance reaches it in 8 of 10,000 tests. */
+export const LIKELY = 10;
+/** For each class of outcome: the least rise of its share, and the least number of samples with it. */
+const LEAST = {
+  error: { rise: 0.01, samples: 3 },
+  slow: { rise: 0.2, samples: 5 },
+  moved: { rise: 0.3, samples: 3 },
+};
+/** A host without the change has the same problem if it has this part of the rise. */
+const SHARED_PART = 1 / 3;
+
+export interface Harm {
+  readonly outcome: string;
+  readonly text: string;
+  /** False: it may be a single burst. */
+  readonly isPersistent: boolean;
+  /** False: the errors came on top of the usual successes, as a client can provoke them. */
+  readonly hasLostSuccesses: boolean;
+}
+
+/** Sums find a small, wide rise. Single hosts show a rise that another host's counts would dilute. */
+const GROUPINGS: readonly ((one: Sample) => string)[] = [
+  ({ reporter, service, caller }) => `${reporter} ${service} ${caller}`,
+  ({ reporter, service }) => `${reporter} ${service}`,
+  ({ reporter, service, caller, host }) => `${reporter} ${service} ${caller} ${host}`,
+  ({ reporter }) => reporter,
+];
+
+/** Lazy, because most callers need only the first result. */
+export function findHarm({ exposed, controls }: Samples, gMin: number): IteratorObject<Harm> {
+  const groups = GROUPINGS.values().flatMap((keyOf) => Map.groupBy(exposed, keyOf).values());
+  return groups.flatMap((group) => {
+    const outcomes = new Set(group.flatMap(({ now }) => Object.keys(now.outcomes)));
+    return [...outcomes].flatMap((outcome) => harmOf(group, outcome, controls, gMin) ?? []);
+  });
+}
+
+function harmOf(
+  group: readonly Sample[],
+  outcome: string,
+  controls: readonly Sample[],
+  gMin: number,
+): Harm | undefined {
+  const isMove = outcome.startsWith(OUTCOME.to);
+  const least = LEAST[isMove ? "moved" : isError(outcome) ? "error" : "slow"];
+  const countOf = ({ outcomes, calls }: Period) => Math.min(calls, outcomes[outcome]?.[0] ?? 0);
+  const { share, usual, rise, calls, earlier } = compare(group, countOf);
+  const allowed = isMove ? Math.max(...group.map(({ mayMove }) => mayMove)) : 0;
+  if (!(rise >= least.rise + allowed)) return undefined;
+  // An error that only replaces another one is no harm.
+  if (isError(outcome) && compare(group, ({ errors }) => errors).rise < rise / 2) return undefined;
+  const seen = group.filter(({ now }) => countOf(now) > 0);
+  seen.sort((a, b) => countOf(b.now) - countOf(a.now));
+  const services = new Set(seen.map(({ service }) => service));
+  const peers = controls.filter(({ service, now }) => services.has(service) && now.calls > 0);
+  const others = [...Map.groupBy(peers, ({ host }) => host).values()];
+  const alike = others.filter((some) => compare(some, countOf).rise >= SHARED_PART * rise);
+  if (2 * alike.length > others.length) return undefined;
+  // The same edge on hosts without the change adds to the reference, but never lowers it.
+  const twins = peers.filter(
+    (one) =>
+      !group.some(({ host }) => host === one.host) &&
+      one.reporter === seen[0]?.reporter &&
+      one.caller === seen[0].caller,
+  );
+  const wide = earlier + sum(twins, ({ before, now }) => before.calls + now.calls);
+  const found = usual * earlier + sum(twins, ({ before, now }) => countOf(before) + countOf(now));
+  const g = Math.max(
+    gOf(share, calls, usual, earlier),
+    gOf(share, calls, Math.max(usual, found / wide), wide),
+  );
+  // A few calls are enough if most of them fail, and none failed before.
+  const isOutage = isError(outcome) && share >= 0.5 && usual === 0;
+  if (g < (isOutage ? Math.min(gMin, LIKELY) : gMin)) return undefined;
+  const hosts = [...new Set(seen.map(({ host }) => host))];
+  const callers = seen.map(({ caller }) => caller.replace(/^.*\/ns\/(.*)\/sa\//, "$1/"));
+  const rateOf = (period: "before" | "now") =>
+    sum(group, ({ [period]: one }) => (one.calls - one.errors) / Math.max(1, one.overMs));
+  return {
+    outcome,
+    text: `${listed(callers)} -> ${listed(services)}: ${percent(share)} of ${calls} calls ${verbOf(outcome)}, against ${percent(usual)} before (reported by ${listed(hosts)})`,
+    isPersistent: seen.some(({ now }) => (now.outcomes[outcome]?.[1] ?? 0) >= least.samples),
+    hasLostSuccesses: rateOf("now") < rateOf("before") * (1 - SHARED_PART * rise),
+  };
+}
+
+/**
+ * `usual` weights each edge's earlier share by its current calls. So more traffic on an edge that
+ * always failed is no rise. Without calls in either period, the results are NaN.
+ */
+function compare(group: readonly Sample[], countOf: (period: Period) => number) {
+  const [calls, earlier] = [sum(group, (s) => s.now.calls), sum(group, (s) => s.before.calls)];
+  const mean = sum(group, ({ before }) => countOf(before)) / earlier;
+  const usualOf = ({ before }: Sample) =>
+    before.calls > 0 ? countOf(before) / before.calls : mean;
+  const usual = sum(group, (one) => one.now.calls * usualOf(one)) / calls;
+  const share = sum(group, ({ now }) => countOf(now)) / calls;
+  return { calls, earlier, share, usual, rise: share - usual };
+}
+
+/** The one-sided G-test of two proportions (Sokal and Rohlf, Biometry, chapter 17). */
+function gOf(share: number, calls: number, usual: number, earlier: number): number {
+  if (share <= usual) return 0;
+  const both = (share * calls + usual * earlier) / (calls + earlier);
+  return 2 * (calls * divergence(share, both) + earlier * divergence(usual, both));
+}
+
+const term = (p: number, q: number): number => (p > 0 ? p * Math.log(p / q) : 0);
+const divergence = (p: number, q: number): number => term(p, q) + term(1 - p, 1 - q);
+
+const sum = (group: readonly Sample[], of: (one: Sample) => number): number =>
+  group.reduce((total, one) => total + of(one), 0);
+
+const percent = (share: number): string => `${Math.round(100 * share)} %`;
+
+const LISTED_MAX = 3;
+export function listed(names: Iterable<string>): string {
+  const all = [...new Set(names)];
+  const more = all.length > LISTED_MAX ? ` and ${all.length - LISTED_MAX} more` : "";
+  return `${all.slice(0, LISTED_MAX).join(", ")}${more}`;
+}
+
+function verbOf(outcome: string): string {
+  if (outcome === OUTCOME.slow) return "were slow or hung";
+  if (outcome === OUTCOME.reset) return "were reset";
+  return isError(outcome) ? `got ${outcome}` : `went ${outcome}`;
+}

@@ -1,0 +1,83 @@
+// Holds the latest report of each of this server's agents about the staged change, and gathers those
+// of the other servers. Reports are totals, so nothing needs to be stored.
+import * as z from "zod";
+import type { StageReport } from "../../../agent/api/staging/stage-report.ts";
+import { fitting, type OtherServers, SHARE_DEADLINE_MS } from "../../peers/other-servers.ts";
+import type { Hub } from "../../push/hub.ts";
+import { stageReport } from "../../push/staging/stage-message.ts";
+
+/** Limit on the retained baselines: of clients, of destinations, and of idle hosts, each. */
+const BASELINES_MAX = 128;
+const FRESH_MS = 100;
+const REASON_CHARS_MAX = 200;
+
+export interface HostReport extends StageReport {
+  readonly host: string;
+  /** Why the host's agent rejected its latest version. */
+  readonly rejection?: string | undefined;
+}
+
+export const stageQuery = z.strictObject({ id: z.string().max(64) });
+const share = z.array(stageReport.extend({ host: z.string(), rejection: z.string().optional() }));
+
+export interface ReportsDeps {
+  readonly hub: Pick<Hub, "latest" | "sessionOf">;
+  readonly others: Pick<OtherServers, "query">;
+}
+
+export class StageReports {
+  readonly #deps: ReportsDeps;
+  readonly #reports = new Map<string, StageReport>();
+  #id = "";
+
+  constructor(deps: ReportsDeps) {
+    this.#deps = deps;
+  }
+
+  /** `host` is the name from the session's certificate. */
+  add(host: string, report: StageReport): void {
+    const unit = this.#unitFor(host, report.id);
+    if (unit === undefined) return;
+    if (this.#id !== unit.id) this.#reports.clear();
+    this.#id = unit.id;
+    if (unit.stage === "baseline" && !this.#reports.has(host)) {
+      const alike = [...this.#reports.values()].filter(
+        ({ edges }) => edges[0]?.reporter === report.edges[0]?.reporter,
+      );
+      if (alike.length >= BASELINES_MAX) return;
+    }
+    this.#reports.set(host, report);
+  }
+
+  /** The reports of this server's agents. */
+  here(id: string): HostReport[] {
+    const wanted = [...this.#reports].filter(
+      ([host]) => id === this.#id && this.#unitFor(host, id),
+    );
+    return fitting(
+      wanted.map(([host, report]) => {
+        const reason = this.#deps.hub.sessionOf(host)?.nack?.reasons[0];
+        // The text reaches operators' terminals and the audit log.
+        const rejection = reason?.slice(0, REASON_CHARS_MAX).replaceAll(/[^ -~]/g, "?");
+        return { ...report, host, rejection };
+      }),
+    );
+  }
+
+  /** One report for each host. Of a host that has changed its server, it is the later one. */
+  async all(id: string): Promise<HostReport[]> {
+    const timing = { deadlineMs: SHARE_DEADLINE_MS, freshMs: FRESH_MS };
+    const query = { topic: "stage", body: { id }, schema: share, ...timing };
+    const { shares } = await this.#deps.others.query<HostReport[]>(query);
+    const ageOf = ({ overMs }: HostReport) => Object.values(overMs).reduce((a, b) => a + b, 0);
+    const all = [...shares.flatMap((one) => one.share), ...this.here(id)];
+    all.sort((a, b) => ageOf(a) - ageOf(b));
+    return [...new Map(all.map((one) => [one.host, one])).values()];
+  }
+
+  /** Undefined: the host need not report on that change. */
+  #unitFor(host: string, id: string) {
+    const unit = this.#deps.hub.latest?.overlay?.change.unitFor(host);
+    return unit?.id === id && "stage" in unit && unit.scope !== undefined ? unit : undefined;
+  }
+}

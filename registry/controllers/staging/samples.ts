@@ -1,0 +1,127 @@
+// Turns the hosts' reports into comparable samples: for each edge of each host, its counts before
+// the change and now, without the outcomes that the operator expects. Pure.
+import { UNKNOWN } from "../../../agent/api/session/edges.ts";
+import {
+  type EdgeName,
+  isEnforcedByPeers,
+  isEnforcedOn,
+  OUTCOME,
+  type StageCounts,
+  type StageEdge,
+} from "../../../agent/api/staging/stage-report.ts";
+import type { Stage } from "../../../agent/api/staging/staged-change.ts";
+import type { StageChecks, StagedRecord } from "../../store/store.ts";
+import type { HostReport } from "./reports.ts";
+
+export interface Period {
+  readonly calls: number;
+  /** Calls with an error status or a reset. */
+  readonly errors: number;
+  readonly overMs: number;
+  readonly outcomes: StageCounts["outcomes"];
+}
+
+export interface Sample extends EdgeName {
+  readonly host: string;
+  readonly before: Period;
+  readonly now: Period;
+  /** The share of calls that may go to other workloads, according to the prediction. */
+  readonly mayMove: number;
+}
+
+export interface Samples {
+  /** The change acts on these edges now. */
+  readonly exposed: readonly Sample[];
+  /** Edges that were without the change during the canary stage. `now` is that stage. */
+  readonly controls: readonly Sample[];
+}
+
+export const isError = (outcome: string): boolean =>
+  outcome !== OUTCOME.slow && !outcome.startsWith(OUTCOME.to);
+
+export function samplesOf(
+  { phase, checks, canaries }: Pick<StagedRecord, "phase" | "checks" | "canaries">,
+  reports: readonly HostReport[],
+): Samples {
+  const [exposed, controls]: [Sample[], Sample[]] = [[], []];
+  const { scope } = checks;
+  const edges = reports.flatMap((report) => report.edges.map((edge) => ({ report, edge })));
+  for (const { report, edge } of edges) {
+    const byPeers = isEnforcedByPeers(edge, scope);
+    if (!byPeers && !isEnforcedOn(edge, scope)) continue;
+    const sample = samplerOf(report, edge, checks);
+    const isControl = !byPeers && !canaries.includes(report.host);
+    if (isControl) controls.push(sample(["baseline"], ["canary"]));
+    if (phase === "watching") exposed.push(sample(...lastPeriodsOf(isControl, byPeers)));
+    else if (!isControl) exposed.push(sample(["baseline"], ["canary"]));
+  }
+  // A client that had no success before cannot lose any, so its errors are no harm.
+  const clientOf = (one: Sample) => `${one.reporter === "source" ? one.host : ""} ${one.caller}`;
+  const served = new Set(
+    exposed.filter(({ before }) => before.calls > before.errors).map(clientOf),
+  );
+  return { exposed: exposed.filter((one) => served.has(clientOf(one))), controls };
+}
+
+/** In the last stage, the canary stage counts as before or as now. A mix of both counts as neither. */
+function lastPeriodsOf(wasControl: boolean, wasMixed: boolean): [before: Stage[], now: Stage[]] {
+  if (wasControl) return [["baseline", "canary"], ["all"]];
+  return [["baseline"], wasMixed ? ["all"] : ["canary", "all"]];
+}
+
+function samplerOf(
+  { host, overMs }: HostReport,
+  { counts, ...name }: StageEdge,
+  checks: StageChecks,
+) {
+  const effects = checks.effects.filter((effect) => isOn(name, effect));
+  const mayMove = effects.reduce(
+    (sum, { kind, share }) => sum + (kind === "moved" ? share : 1),
+    checks.comparesDestinations &&
+      name.reporter === "source" &&
+      !isEnforcedByPeers(name, checks.scope)
+      ? 0
+      : 1,
+  );
+  const periodOf = (stages: readonly Stage[]): Period => {
+    const outcomes: Record<string, readonly [number, number]> = {};
+    let [calls, errors] = [stages.reduce((sum, one) => sum + (counts[one]?.calls ?? 0), 0), 0];
+    const entries = stages.flatMap((stage) => Object.entries(counts[stage]?.outcomes ?? {}));
+    for (const [outcome, [count, samples]] of entries) {
+      if (effects.some((effect) => explains(effect, outcome, checks.isConfirmed))) calls -= count;
+      else {
+        const [total, most] = outcomes[outcome] ?? [0, 0];
+        outcomes[outcome] = [total + count, Math.max(most, samples)];
+        errors += isError(outcome) ? count : 0;
+      }
+    }
+    const totalMs = stages.reduce((sum, stage) => sum + (overMs[stage] ?? 0), 0);
+    return { calls: Math.max(calls, errors), errors, overMs: totalMs, outcomes };
+  };
+  return (before: readonly Stage[], now: readonly Stage[]): Sample => ({
+    ...name,
+    host,
+    before: periodOf(before),
+    now: periodOf(now),
+    mayMove,
+  });
+}
+
+type Effect = StageChecks["effects"][number];
+
+function isOn(edge: EdgeName, { caller, service, workload, to }: Effect): boolean {
+  // A gateway reports its clients' requests as its own.
+  if (service === UNKNOWN && edge.reporter === "source" && edge.workload === workload) return true;
+  // The destination does not know the identity of a client that sends plaintext.
+  const isCaller = caller === edge.caller || (caller === UNKNOWN && edge.reporter === "source");
+  return isCaller && [service, to?.service].includes(edge.service);
+}
+
+/** A change with `refused` or `unroutable` effects starts only if the operator has confirmed them. */
+function explains({ kind, to }: Effect, outcome: string, isConfirmed: boolean): boolean {
+  if (kind === "refused") return ["403", OUTCOME.reset].includes(outcome);
+  if (kind === "unroutable")
+    return ["400", "404", "500", "502", "503", OUTCOME.reset].includes(outcome);
+  const isOwnResponse = kind === "moved" && to === undefined;
+  return isOwnResponse && (outcome.startsWith("3") || (isConfirmed && outcome.startsWith("4")));
+}

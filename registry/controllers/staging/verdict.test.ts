@@ -1,0 +1,201 @@
+// Tests the choice of canaries and the verdict, from the agent's counting code to the decision.
+import { expect, test } from "bun:test";
+import { HISTOGRAM_BOUNDS } from "../../../agent/api/session/edges.ts";
+import type { ChangeScope } from "../../../agent/api/staging/stage-report.ts";
+import { STAGES } from "../../../agent/api/staging/staged-change.ts";
+import { SeededRandom } from "../../../agent/base/clock.ts";
+import { StageTraffic } from "../../../agent/control/adopt/stage-traffic.ts";
+import type { GrownSeries } from "../../../agent/observe/metrics/series-growth.ts";
+import type { StageChecks } from "../../store/store.ts";
+import { chooseHosts } from "./canaries.ts";
+import type { HostReport } from "./reports.ts";
+import { verdictOf } from "./verdict.ts";
+
+const NONE: ChangeScope = { services: [], clients: [], destinations: [], backed: [] };
+const ROUTE: StageChecks = {
+  scope: { ...NONE, services: ["web"] },
+  isTightening: false,
+  hasPlugins: false,
+  isConfirmed: false,
+  effects: [],
+  comparesDestinations: true,
+};
+const POLICY: StageChecks = {
+  ...ROUTE,
+  scope: { ...NONE, destinations: ["default/v1"], backed: ["web"] },
+  isTightening: true,
+};
+/** Four clients and four destinations. */
+const HOSTS = ["c1", "c2", "c3", "c4", "d1", "d2", "d3", "d4"];
+
+interface Call {
+  readonly status?: number;
+  readonly ms?: number;
+  readonly to?: string;
+  readonly count?: number;
+}
+/** `stage` counts from 0, the baseline. Each has 8 samples of 10 calls. */
+type Model = (at: {
+  host: string;
+  stage: number;
+  sample: number;
+  call: number;
+  runs: boolean;
+}) => Call | false;
+
+function seriesOf(
+  host: string,
+  { status = 200, ms = 5, to = "v1", count = 1 }: Call,
+): GrownSeries[] {
+  const labels = {
+    reporter: host.startsWith("c") ? "source" : "destination",
+    source_principal: "shop",
+    destination_service: "web",
+    destination_workload_namespace: "default",
+    destination_workload: to,
+    response_code: `${status}`,
+  };
+  const cells = [...HISTOGRAM_BOUNDS.map((bound) => (bound === ms ? count : 0)), 0, 0];
+  return [
+    { name: "istio_requests_total", labels, cells: [count] },
+    { name: "istio_request_duration_milliseconds", labels, cells },
+  ] as unknown as GrownSeries[];
+}
+
+/** Runs the stages, and evaluates each sample. Returns the stage of the revert or `committed`, and the notes. */
+function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => all): string {
+  const agents = HOSTS.map((host) => ({ host, traffic: new StageTraffic(checks.scope) }));
+  let chosen = chooseHosts(checks, [], []);
+  for (let tick = 0; tick < 24; tick++) {
+    const [stage, sample] = [Math.floor(tick / 8), tick % 8];
+    const name = STAGES[stage] ?? "all";
+    const overMs = { baseline: 4_000, canary: 4_000, [name]: 500 * (sample + 1) };
+    const reports = agents.map(({ host, traffic }): HostReport => {
+      const runs = stage === 2 || (stage === 1 && chosen.canaries.includes(host));
+      const calls = Array.from(
+        { length: 10 },
+        (_, call) => model({ host, stage, sample, call, runs }) || {},
+      );
+      traffic.add(
+        name,
+        calls.flatMap((one) => seriesOf(host, one)),
+        0,
+      );
+      return { type: "stage", id: "", host, overMs, edges: traffic.edges };
+    });
+    if (stage === 0) {
+      chosen = chooseHosts(checks, reports, HOSTS);
+      continue;
+    }
+    const phase = stage === 1 ? "applying" : "watching";
+    const verdict = verdictOf({ ...chosen, checks, phase, stageMs: 4_000 }, edit(reports), 20_000);
+    if (verdict.is === "revert") return `${name}: ${verdict.notes}`;
+    if (verdict.is === "proceed" && tick === 23) return `committed: ${verdict.notes}`;
+  }
+  return "waits";
+}
+
+const predicted = (checks: StageChecks, kind: "refused" | "moved", share = 1): StageChecks => ({
+  ...checks,
+  effects: [{ kind, caller: "shop", service: "web", share, to: { service: "web" } }],
+});
+
+test.each<[Call, string]>([
+  [{ status: 404 }, "got 404"],
+  [{ status: 0 }, "were reset"],
+  [{ ms: 250 }, "were slow"],
+  [{ to: "v2" }, "went to v2"],
+])("a route with the effect %j is reverted while one client has it", (harm, text) => {
+  const result = run(ROUTE, ({ runs, call }) => runs && call < 5 && harm);
+  expect(result).toMatch(new RegExp(`^canary: .* ${text}.*by c1\\)`));
+});
+
+test("harm that needs all hosts is found in the last stage", () => {
+  expect(run(ROUTE, ({ stage, call }) => stage === 2 && call === 0 && { status: 503 })).toStartWith(
+    "all:",
+  );
+});
+
+test("a move is compared with its predicted share", () => {
+  const moves: Model = ({ runs, call }) => runs && call < 6 && { to: "v2" };
+  expect(run(predicted(ROUTE, "moved", 0.6), moves)).toStartWith("committed: no harm");
+  expect(run(predicted(ROUTE, "moved", 0.1), moves)).toStartWith("canary:");
+});
+
+test.each<[string, Model]>([
+  ["an outage that hosts without the change have too", ({ stage }) => stage > 0 && { status: 500 }],
+  ["one burst of errors", ({ runs, sample }) => runs && sample === 0 && { status: 503 }],
+  [
+    "a short stall of the machine",
+    ({ stage, sample }) => stage === 2 && sample < 3 && { ms: 1_000 },
+  ],
+  ["an error that replaces another", ({ runs, call }) => call < 4 && { status: runs ? 504 : 500 }],
+])("%s reverts no change", (_, model) => {
+  expect(run(ROUTE, model)).toStartWith("committed: no harm");
+});
+
+test("random background errors revert no change", () => {
+  const random = new SeededRandom(47);
+  for (let percent = 1; percent <= 30; percent++)
+    expect(run(ROUTE, () => 100 * random.unit() < percent && { status: 500 })).toStartWith(
+      "committed",
+    );
+});
+
+test("denials revert a policy unless they were predicted, and a prediction excuses no other error", () => {
+  const gets =
+    (status: number): Model =>
+    ({ host, stage, runs, call }) =>
+      (host.startsWith("c") ? call < 5 * stage : runs) && { status };
+  expect(run(POLICY, gets(403))).toStartWith("canary:");
+  expect(run(predicted(POLICY, "refused"), gets(403))).toStartWith("committed");
+  expect(run(predicted(POLICY, "refused"), gets(429))).toStartWith("canary:");
+});
+
+test.each<[string, Model]>([
+  ["a lying destination", ({ host, runs }) => host === "d1" && runs && { status: 503, count: 1e6 }],
+  [
+    "a lying client",
+    ({ host, stage }) => host === "c1" && stage > 0 && { status: 503, count: 1e6 },
+  ],
+  [
+    "a client that provokes denials",
+    ({ host, runs }) => runs && /c1|d/.test(host) && { status: 403 },
+  ],
+  [
+    "extra denials at all gateways",
+    ({ runs, call }) => call === 0 && { status: 403, count: runs ? 20 : 0 },
+  ],
+])("%s cannot revert a tightening, and the operator is warned", (_, model) => {
+  expect(run({ ...POLICY, hasPlugins: true }, model)).toMatch(
+    /^committed: warning: .*no tightening/,
+  );
+});
+
+test("one host's forged successes hide no harm", () => {
+  expect(
+    run(ROUTE, ({ host, runs }) => (host === "c1" ? { count: 1e9 } : runs && { status: 503 })),
+  ).toStartWith("all:");
+});
+
+test("a plug-in's errors on two canaries revert it, although retries hide them from clients", () => {
+  const fails: Model = ({ host, runs }) => host.startsWith("d") && runs && { status: 503 };
+  expect(run({ ...POLICY, hasPlugins: true }, fails)).toMatch(/^canary: .*by d1, d2\)/);
+});
+
+test("one silent or rejecting host does not stop a tightening, but several do", () => {
+  const rejecting = (count: number) => (all: HostReport[]) =>
+    all.map((one, i) => (i < count ? { ...one, rejection: "no slots" } : one));
+  const fine = () => ({});
+  expect(run(POLICY, fine, (all) => all.slice(1))).toMatch(/^committed.*no report came from c1/);
+  expect(run(POLICY, fine, (all) => all.slice(4))).toBe("waits");
+  expect(run(POLICY, fine, rejecting(1))).toStartWith("committed: warning");
+  expect(run(POLICY, fine, rejecting(2))).toStartWith("canary: the agent of c1 rejected");
+});
+
+test("a canary is a host with traffic, and a change without traffic is reported as not verified", () => {
+  expect(
+    run(ROUTE, ({ host, runs }) => (host === "c3" ? runs && { status: 503 } : { count: 0 })),
+  ).toStartWith("canary:");
+  expect(run(ROUTE, () => ({ count: 0 }))).toContain("not verified");
+});

@@ -1,0 +1,95 @@
+// Decides whether a staged change that some hosts run waits, proceeds or is reverted. Pure.
+import type { StageChecks, StagedRecord } from "../../store/store.ts";
+import { CERTAIN, findHarm, type Harm, LIKELY, listed } from "./harm.ts";
+import type { HostReport } from "./reports.ts";
+import { type Samples, samplesOf } from "./samples.ts";
+
+/** A stage waits this much longer for a missing report. */
+const SILENT_WAIT_MS = 8_000;
+/** With fewer calls, only an outage would have been detected. */
+const FEW_CALLS = 50;
+const REASONS_MAX = 3;
+
+export type Verdict =
+  | { readonly is: "wait" }
+  | { readonly is: "proceed" | "revert"; readonly notes: readonly string[] };
+
+type Staged = Pick<StagedRecord, "phase" | "checks" | "canaries" | "awaited" | "stageMs">;
+
+/** `elapsedMs` is the time since this server first saw the stage. */
+export function verdictOf(
+  staged: Staged,
+  reports: readonly HostReport[],
+  elapsedMs: number,
+): Verdict {
+  const { checks, awaited, stageMs } = staged;
+  const stage = staged.phase === "watching" ? "all" : "canary";
+  const samples = samplesOf(staged, reports);
+  const harm = findHarm(samples, CERTAIN).filter(({ isPersistent }) => isPersistent);
+  const rejections = reports.flatMap(({ host, rejection }) =>
+    rejection === undefined ? [] : `the agent of ${host} rejected the change: ${rejection}`,
+  );
+  const reasons = [...rejections, ...textsOf(harm)].slice(0, REASONS_MAX);
+  const isProven = () =>
+    !checks.isTightening || rejections.length > 1 || isCorroborated(samples, checks);
+  if (reasons.length > 0 && isProven()) return { is: "revert", notes: reasons };
+
+  const done = reports.filter(({ overMs }) => (overMs[stage] ?? 0) >= stageMs);
+  const silent = awaited.filter((name) => !done.some(({ host }) => host === name));
+  // One silent host must not cause a revert at the deadline. Many may have been cut off by the change.
+  const maySkip =
+    elapsedMs >= stageMs + SILENT_WAIT_MS && silent.length <= Math.max(1, awaited.length / 4);
+  if (silent.length > 0 ? !maySkip : awaited.length === 0 && elapsedMs < stageMs)
+    return { is: "wait" };
+  if (stage === "canary") return { is: "proceed", notes: [] };
+  if (elapsedMs < 2 * stageMs && findHarm(samples, LIKELY).some(() => true)) return { is: "wait" };
+  const unproven = reasons.map(
+    (text) =>
+      `warning: ${text}. One host or client may cause that, so it reverts no tightening: see \`meshctl undo\``,
+  );
+  const missing = silent.length === 0 ? [] : [`warning: no report came from ${listed(silent)}`];
+  return {
+    is: "proceed",
+    notes: [...(unproven.length > 0 ? unproven : [summaryOf(samples)]), ...missing],
+  };
+}
+
+/**
+ * True if the harm remains without the reports of any single host. A client can provoke any response
+ * from honest destinations, so only clients are witnesses. The exception is a 5xx after a change of
+ * plug-ins, because retries may hide it from the clients.
+ */
+function isCorroborated({ exposed, controls }: Samples, { hasPlugins }: StageChecks): boolean {
+  const harmWithout = (excluded: string | undefined): Harm | undefined => {
+    const at = (end: string) => {
+      const some = exposed.filter(({ host, reporter }) => host !== excluded && reporter === end);
+      const others = controls.filter(({ host }) => host !== excluded);
+      return findHarm({ exposed: some, controls: others }, LIKELY).filter(
+        (one) => one.isPersistent,
+      );
+    };
+    return (
+      // An external client can provoke denials at several gateways.
+      at("source").find((one) => one.hasLostSuccesses || !one.outcome.startsWith("4")) ??
+      (hasPlugins ? at("destination").find(({ outcome }) => outcome.startsWith("5")) : undefined)
+    );
+  };
+  if (harmWithout(undefined) === undefined) return false;
+  // Hosts without the outcome count too, because a forged baseline can also cause a rise.
+  return new Set([...exposed, ...controls].map(({ host }) => host))
+    .values()
+    .every((host) => harmWithout(host));
+}
+
+/** One text for each outcome, since the groups of findHarm() overlap. */
+const textsOf = (harm: Iterable<Harm>): string[] =>
+  [...Map.groupBy(harm, ({ outcome }) => outcome).values()].flatMap(([first]) => first?.text ?? []);
+
+function summaryOf({ exposed }: Samples): string {
+  const ends = [...Map.groupBy(exposed, ({ reporter }) => reporter).values()];
+  const calls = Math.max(0, ...ends.map((some) => some.reduce((n, { now }) => n + now.calls, 0)));
+  if (calls === 0) return "warning: not verified, because there was no traffic to compare";
+  if (calls < FEW_CALLS)
+    return `warning: only ${calls} calls were compared: a longer --stage-duration detects more`;
+  return `no harm in ${calls} calls`;
+}

@@ -1,0 +1,90 @@
+// A pending change: a step of `meshctl adopt --apply`, or a change of `meshctl apply --staged`. Its
+// resources are stored outside the configuration and overlay it. They enter the configuration only
+// at the commit, so an undo deletes no resource and overwrites no operator's edit. Pure: Mesh
+// computes each change inside its transaction.
+import { titleOf } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import type { PendingUnit } from "../../../agent/api/staging/stage-report.ts";
+import { withRows } from "../../store/sorted-rows.ts";
+import {
+  type HostRecord,
+  keyOf,
+  keyText,
+  type MeshState,
+  type PendingRecord,
+  type ResourceKey,
+  type StagedRows,
+  type StoredResource,
+} from "../../store/store.ts";
+import { editLines } from "../edit-lines.ts";
+import { editsOf } from "../edits.ts";
+
+export interface StepChange extends StagedRows {
+  readonly put: readonly ResourceDocument[];
+  readonly remove: readonly ResourceKey[];
+  readonly putHosts: readonly HostRecord[];
+  /** Audit lines. Empty: nothing changes. */
+  readonly actions: readonly string[];
+}
+
+export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], actions: [] };
+
+/** The parts that differ between the two kinds. A mesh has at most one pending change. */
+export interface PendingChange {
+  readonly record: PendingRecord;
+  /** For messages, such as "the pending step of `meshctl adopt --apply`". */
+  readonly title: string;
+  /** The length of the current deadline. The preparation has one, and the later phases share one. */
+  readonly deadlineMs: number;
+  /** The reason to reject another pending change, with the next action. */
+  busyMessage(secondsLeft: number): string;
+  overdueNotes(): readonly string[];
+  /** The host runs the change unless the result's phase is `preparing`. */
+  unitFor(host: string): PendingUnit;
+  /** True if an edit of another resource invalidates the checks. */
+  dependsOn(document: ResourceDocument): boolean;
+  /** Ends the record, and changes no resource. */
+  end(phase: "confirmed" | "undone", notes: readonly string[], nowMs: number): StepChange;
+}
+
+/** The state as it will be if the change is committed. */
+export function withOverlay(state: MeshState, pending: PendingChange | undefined): MeshState {
+  if (pending === undefined) return state;
+  const { put, remove, version } = pending.record;
+  const rows = put.map((document) => ({ document, revision: version }));
+  const keyOfRow = ({ document }: StoredResource): string => keyText(keyOf(document));
+  return { ...state, resources: withRows(state.resources, keyOfRow, rows, remove.map(keyText)) };
+}
+
+/** Stores the resources. They are still current, because each edit of one undoes the change. */
+export function commitPending(
+  state: MeshState,
+  pending: PendingChange,
+  notes: readonly string[],
+  nowMs: number,
+): StepChange {
+  const { put, remove } = pending.record;
+  const change = pending.end("confirmed", notes, nowMs);
+  const edits = editLines(editsOf(state, put, remove));
+  return { ...change, put, remove, actions: [...change.actions, ...edits] };
+}
+
+/**
+ * The title of a resource for which another change must undo the pending one, because the overlay
+ * would hide it. `unchanged` holds resources that were applied again in their stored form.
+ */
+export function conflictWith(
+  pending: PendingChange,
+  state: MeshState,
+  { put, remove }: Pick<StepChange, "put" | "remove">,
+  unchanged: readonly ResourceDocument[] = [],
+): string | undefined {
+  const own = new Set([...pending.record.put.map(keyOf), ...pending.record.remove].map(keyText));
+  const edited = editsOf(state, put, remove).flatMap(({ before, after }) =>
+    [after, before].filter((one) => one !== undefined),
+  );
+  const found =
+    [...edited, ...unchanged].find((one) => own.has(keyText(keyOf(one)))) ??
+    edited.find((one) => pending.dependsOn(one));
+  return found && titleOf(found);
+}

@@ -1,0 +1,123 @@
+// Tests the server's half of `meshctl apply --staged`, with stub hosts that only send reports.
+// test/e2e/lifecycle/staged.test.ts has real agents.
+import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
+import type { ApplyResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
+import type { StagedChanges, StagedView } from "../../agent/api/staging/staged-change.ts";
+import { eventually } from "../../test/support/hosts/hosts.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
+import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+
+let mesh: ReportingMesh;
+let writer = "";
+beforeAll(async () => {
+  mesh = await ReportingMesh.start();
+  await mesh.join("a", "10.0.0.1", "web");
+  await mesh.declare("a", "web");
+  const request = { name: "writer", roles: ["write:shop"] };
+  writer = (await mesh.request<{ token: string }>("POST", "/v1/operators", request)).body.token;
+});
+afterEach(() => decide("undo"));
+afterAll(() => mesh.close());
+
+const TYPE = { apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" };
+const policy = (name: string, namespace = "default", spec = {}) => ({
+  ...TYPE,
+  metadata: { name, namespace },
+  spec,
+});
+const post = (path: string, body: object, operator = mesh.operatorToken) =>
+  apiRequest<ApplyResponse>(mesh.registry, "POST", path, body, { operator });
+const apply = (query: string, document: object, operator?: string) =>
+  post(`/v1/apply?${query}`, { documents: [document] }, operator);
+const latest = async () =>
+  (await mesh.request<StagedChanges>("GET", "/v1/stages")).body.changes[0] as StagedView;
+const decide = async (action: string, operator?: string) =>
+  post(`/v1/stages/${(await latest()).id}`, { action }, operator);
+const isStored = async (name: string) =>
+  (await mesh.request<ListResponse>("GET", `/v1/resources?name=${name}`)).body.resources.length > 0;
+const until = (state: string) => eventually(state, async () => (await latest()).state === state);
+
+test("a prune is stored only after its last stage, is audited, and can be undone", async () => {
+  const applySet = { name: "repo", prunes: true };
+  await post("/v1/apply", { documents: [policy("old")], applySet });
+  const { id } =
+    (await post("/v1/apply?staged=1", { documents: [policy("new")], applySet })).body.staged ?? {};
+  const counts = { baseline: { calls: 99, outcomes: {} }, all: { calls: 99, outcomes: {} } };
+  const edges = [
+    { reporter: "destination", workload: "default/web", caller: "c", service: "s", counts },
+  ];
+  mesh.agent("a").send({ type: "stage", id, overMs: { baseline: 4_000, canary: 4_000 }, edges });
+  await until("all");
+  expect([await isStored("old"), await isStored("new")]).toEqual([true, false]);
+  mesh.agent("a").send({ type: "stage", id, overMs: { all: 4_000 }, edges });
+  await until("committed");
+  expect([await isStored("old"), await isStored("new")]).toEqual([false, true]);
+  const audit = JSON.stringify((await mesh.request("GET", "/v1/audit")).body);
+  for (const line of ['sent to a"', "sent to all hosts", "committed: no harm in 99 calls"])
+    expect(audit).toContain(`stage ${id}: ${line}`);
+  await post(`/v1/changes/${(await latest()).version}/undo`, {});
+  expect([await isStored("old"), await isStored("new")]).toEqual([true, false]);
+});
+
+test("an urgent change is stored at once and outlasts the revert, while another staged one must wait", async () => {
+  await apply("staged=1", policy("slow"));
+  expect((await apply("staged=1", policy("next"))).body.error.code).toBe("change_pending");
+  await apply("staged=0", policy("urgent"));
+  expect([(await latest()).state, await isStored("urgent")]).toEqual(["baseline", true]);
+  await decide("undo");
+  expect([await isStored("slow"), await isStored("urgent")]).toEqual([false, true]);
+});
+
+test("an urgent change that is invalid together with the staged one reverts it", async () => {
+  const serving = (name: string, uid: number, protocol: string) => ({
+    apiVersion: "ironmesh.dev/v1",
+    kind: "Workload",
+    metadata: { name },
+    spec: {
+      hosts: ["a"],
+      serviceAccount: "web",
+      process: { uid },
+      services: [{ name: "contested", ports: [{ port: 82, targetPort: uid, protocol }] }],
+    },
+  });
+  await apply("staged=1", serving("first", 3_001, "HTTP"));
+  await apply("staged=0", serving("second", 3_002, "TCP"));
+  expect((await latest()).notes).toEqual([expect.stringContaining("conflicting change")]);
+  expect(await isStored("second")).toBe(true);
+});
+
+test("an admin reverts a change by applying the stored form again, but a writer cannot end it", async () => {
+  await apply("staged=0", policy("edited"));
+  await apply("staged=1", policy("edited", "default", { rules: [{}] }));
+  await apply("staged=0", policy("edited"), writer);
+  for (const action of ["undo", "confirm"]) expect((await decide(action, writer)).status).toBe(403);
+  expect((await latest()).state).toBe("baseline");
+  await apply("staged=0", policy("edited"));
+  expect((await latest()).state).toBe("reverted");
+});
+
+test("a writer stages only within its role, briefly, and pauses for others", async () => {
+  expect((await apply("staged=1", policy("foreign"), writer)).status).toBe(403);
+  expect((await apply("staged=1&stageMs=600000", policy("own", "shop"), writer)).status).toBe(403);
+  await apply("staged=1", policy("own", "shop"), writer);
+  await decide("confirm", writer);
+  expect((await apply("staged=1", policy("more", "shop"), writer)).status).toBe(409);
+  expect(await isStored("own")).toBe(true);
+});
+
+test("the MeshConfig makes staging the default, and a restarted server reverts an overdue change", async () => {
+  await apply("", {
+    apiVersion: "ironmesh.dev/v1",
+    kind: "MeshConfig",
+    metadata: { name: "mesh", namespace: "istio-system" },
+    spec: { staging: { byDefault: true, stageDuration: "1m" } },
+  });
+  expect((await apply("", policy("late"))).body.staged?.leftMs).toBeGreaterThan(180_000);
+  await apply("staged=0", policy("now"));
+  await mesh.registry.close();
+  mesh.pass(300_000);
+  await mesh.restart();
+  await until("reverted");
+  expect((await decide("confirm")).body.error.message).toContain("too late");
+  expect([await isStored("late"), await isStored("now")]).toEqual([false, true]);
+});

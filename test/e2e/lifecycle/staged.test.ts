@@ -1,0 +1,110 @@
+// Tests `meshctl apply --staged` with real agents under load, also while the CLI and servers die.
+// test/bench/staged/ runs many kinds of changes on ten agents.
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { writeFileSync } from "node:fs";
+import { hasEnded, type StagedView } from "../../../agent/api/staging/staged-change.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
+
+const can = (await canRun("staged changes")) && process.env["IRONMESH_TIER"] === "full";
+const WITHIN_MS = 90_000;
+const HANGS = "fault: { delay: { fixedDelay: 60s, percentage: { value: 100 } } }";
+let mesh: Mesh;
+let url = "";
+
+const marks = (text: string) => `headers: { response: { set: { x-mark: ${text} } } }`;
+const markNow = async () => /^x-mark: (\w+)/m.exec((await mesh.curl("-i", url)).body)?.[1];
+const untilMark = (text: string) =>
+  eventually(`responses have the mark ${text}`, async () => (await markNow()) === text, WITHIN_MS);
+
+async function startLoad(): Promise<void> {
+  url = `http://${(await mesh.vipOf("web.default.mesh")).vip4}/`;
+  const load = `setInterval(() => http.get("${url}", (r) => r.resume()).on("error", () => {}), 25)`;
+  mesh.hosts.spawn("a", ["node", "-e", load], { uid: UID.client, log: "load" });
+}
+
+function applyArgs(field: string): string[] {
+  const file = `${mesh.hosts.directory}/staged.yaml`;
+  writeFileSync(
+    file,
+    `apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: web }
+spec: { hosts: [web], http: [{ route: [{ destination: { host: web } }], ${field} }] }`,
+  );
+  return ["apply", "-f", file, "--stage-duration", "2s", "-o", "json"];
+}
+
+/** Starts the change, and kills the CLI and the first server once the client's host runs it. */
+async function killDuring(mark: string): Promise<void> {
+  const env = { IRONMESH_CONFIG: `${mesh.hosts.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
+  const command = [mesh.executable ?? "", ...applyArgs(marks(mark))];
+  const cli = mesh.hosts.spawn("c", command, { uid: 0, env, log: "cli" });
+  await untilMark(mark);
+  cli.kill("SIGKILL");
+  await mesh.kill("server");
+}
+
+const result = () =>
+  eventually(
+    "the change ends",
+    async () => {
+      const { stdout } = await mesh.operate("stage", "list", "-o", "json");
+      const [latest]: StagedView[] = JSON.parse(stdout || "[]");
+      return latest !== undefined && hasEnded(latest) && latest;
+    },
+    WITHIN_MS,
+  );
+
+describe.skipIf(!can)("with one server", () => {
+  beforeAll(async () => {
+    mesh = await Mesh.up();
+    await startLoad();
+  });
+  afterAll(() => mesh?.down());
+
+  test("a good change is committed although the CLI dies and the server restarts", async () => {
+    await killDuring("first");
+    mesh.startServer();
+    const notes = [expect.stringMatching(/\d+ calls/)];
+    expect(await result()).toMatchObject({ state: "committed", canaries: ["a"], notes });
+    expect(await mesh.meshctl("get", "virtualservice", "web", "-o", "yaml")).toContain("first");
+  });
+
+  test("a change that makes requests hang is reverted", async () => {
+    const { code, stderr } = await mesh.operate(...applyArgs(HANGS), "--wait");
+    expect(stderr).toMatch(/default\/client -> web.default.mesh: .* were slow or hung/);
+    expect([code, await markNow()]).toEqual([3, "first"]);
+  });
+
+  test("agents revert at the deadline without any server", async () => {
+    await killDuring("second");
+    await untilMark("first");
+    mesh.startServer();
+    const notes = [expect.stringContaining("the deadline passed")];
+    expect(await result()).toMatchObject({ state: "reverted", notes });
+    expect(await markNow()).toBe("first");
+  });
+});
+
+describe.skipIf(!can)("with two servers on Consul", () => {
+  beforeAll(async () => {
+    mesh = await Mesh.up([], [], ON_CONSUL, undefined, startConsul);
+    await startSecondServer(mesh);
+    await startLoad();
+  });
+  afterAll(() => mesh?.down());
+
+  test("the second server finishes the change of a dead one", async () => {
+    await eventually(
+      "the first server lists the second",
+      async () => (await mesh.meshctl("server", "list")).includes(`${ADDRESS.c}:${SECOND_PORT}`),
+      WITHIN_MS,
+    );
+    await killDuring("first");
+    expect(await result()).toMatchObject({ state: "committed", canaries: ["a"] });
+    expect(await markNow()).toBe("first");
+  });
+});
