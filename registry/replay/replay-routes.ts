@@ -2,6 +2,8 @@
 // known if all routes that may take the call lead to the same destinations.
 import { isSameJson } from "../../agent/base/same-json.ts";
 import { routeIn, tcpRouteIn } from "../../agent/policy/lookup/match-route.ts";
+import { RouteIndex } from "../../agent/policy/lookup/route-index.ts";
+import { ID_SEGMENT } from "../../agent/policy/match/path-template.ts";
 import { headerReader, type RequestView } from "../../agent/policy/request-view.ts";
 import type { Destination, HttpMatch, HttpRoute, TcpRoute } from "../../agent/policy/routing.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
@@ -16,12 +18,20 @@ export const replayHttpRoutes = (
   request: KnownRequest,
 ): Outcome =>
   firstMatch(
-    routes,
+    candidatesOf(routes, request),
     (route) =>
       some(route.matches, (match) => every(testsOf(route, match), (test) => test(request))),
     (route) => actionOutcome(snapshot, route),
     NO_ROUTE,
   );
+
+const indexes = new WeakMap<readonly HttpRoute[], RouteIndex>();
+
+function candidatesOf(routes: readonly HttpRoute[], request: KnownRequest): readonly HttpRoute[] {
+  if (request.recorded.path?.startsWith(ID_SEGMENT, 1) !== false) return routes;
+  if (!indexes.has(routes)) indexes.set(routes, new RouteIndex(routes));
+  return indexes.get(routes)?.candidates(request) ?? routes;
+}
 
 export function replayTcpRoutes(
   snapshot: Snapshot,

@@ -23,10 +23,11 @@ export class RouteIndex {
 
   /** Returns the first matching route. */
   find(request: RequestView): HttpRoute | undefined {
-    return routeIn(this.#candidates(request), request);
+    return routeIn(this.candidates(request), request);
   }
 
-  #candidates({ path }: RequestView): readonly HttpRoute[] {
+  /** The routes that may match a path with the same first segment. */
+  candidates({ path }: RequestView): readonly HttpRoute[] {
     if (this.#routes.length < INDEXED_FROM) return this.#routes;
     const segment = segmentOf(path);
     let found = this.#bySegment.get(segment);
