@@ -121,12 +121,12 @@ const late = (): Result<never, NotChecked> =>
   });
 
 /**
- * Retries once on differences. The plan comes from the version on disk, which is written a moment
- * after its rules are applied.
+ * Retries once on a problem. The plan comes from the version on disk, which is written a moment
+ * after its rules are applied. Right after a join, the disk has no version yet.
  */
 async function settled(probe: () => Promise<RedirectOutcome>): Promise<RedirectOutcome> {
   const first = await probe();
-  if (first.is !== "differences") return first;
+  if (first.is === "done") return first;
   await new Promise((resolve) => setTimeout(resolve, SETTLE_MS));
   return probe();
 }

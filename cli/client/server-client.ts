@@ -502,7 +502,9 @@ export class ServerClient {
       try {
         const timeoutMs = this.#timeoutMs ?? (failure ? FALLBACK_TIMEOUT_MS : undefined);
         const socket = await dialServer(url, caPem, { timeoutMs, onNewRoot });
-        if (failure) this.#warn?.(`warning: ${messageOf(failure)}; using ${url.host}`);
+        // A concurrent request may have switched already.
+        if (failure && url.host !== this.#url.host)
+          this.#warn?.(`warning: ${messageOf(failure)}; using ${url.host}`);
         this.#url = url;
         return socket;
       } catch (error) {

@@ -26,6 +26,7 @@ export interface StoredCertificate {
 export interface HostFiles {
   readonly host: string;
   readonly trustDomain: string;
+  /** Includes the servers that were added after the join. */
   readonly servers: readonly string[];
   readonly directory: FileMode;
   readonly files: readonly FileMode[];
@@ -69,8 +70,10 @@ interface Identity {
 function readAll(stateDir: string): HostFiles {
   const damaged: string[] = [];
   const host = readJson(join(stateDir, "host.json"), damaged);
-  const learned = readJson(join(stateDir, "servers.json"), []);
-  const movedTo = learned["joinedAtMs"] === host["joinedAtMs"] ? textsIn(learned["movedTo"]) : [];
+  const stored = readJson(join(stateDir, "servers.json"), []);
+  const learned = stored["joinedAtMs"] === host["joinedAtMs"] ? stored : {};
+  const movedTo = textsIn(learned["movedTo"]);
+  const preferred = movedTo.length > 0 ? movedTo : textsIn(host["servers"]);
   const trust = readJson(join(stateDir, "trust.json"), damaged);
   const roots = textsIn(trust["roots"]).flatMap((pem) => certificatesIn(pem));
   const directory = join(stateDir, "identities");
@@ -86,7 +89,7 @@ function readAll(stateDir: string): HostFiles {
   return {
     host: textIn(host["host"]),
     trustDomain: textIn(host["trustDomain"]),
-    servers: movedTo.length > 0 ? movedTo : textsIn(host["servers"]),
+    servers: [...new Set([...preferred, ...textsIn(learned["servers"])])],
     directory: modeOf(stateDir),
     files: ["host.json", "trust.json", ...names.map((name) => `identities/${name}`)].map((name) =>
       modeOf(join(stateDir, name)),

@@ -203,7 +203,10 @@ async function preflight({ programs }: CommandContext): Promise<void> {
     );
 }
 
-/** Waits until the running agent serves its first version, which comes from the server. */
+/**
+ * Waits until the agent serves a version and has a session. A host that joins again serves from its
+ * disk first, and the checks would report the missing session.
+ */
 async function untilServing({ terminal }: CommandContext): Promise<string> {
   const untilMs = terminal.nowMs() + SERVING_MAX_MS;
   const config = parseAgentOptions(["--config", AGENT_CONFIG]);
@@ -211,9 +214,10 @@ async function untilServing({ terminal }: CommandContext): Promise<string> {
   for (;;) {
     const status = await admin.status();
     const why = whyNotServing(status);
-    if (why === undefined)
+    const isLate = terminal.nowMs() > untilMs;
+    if (why === undefined && (status.server.isConnected || isLate))
       return `its agent is up and serves version ${status.epoch}.${status.version},`;
-    if (terminal.nowMs() > untilMs)
+    if (isLate)
       throw new CommandFailure(
         `the agent runs but serves nothing: ${why}`,
         `\`journalctl -u ${AGENT_UNIT} -n 50\` shows the reason; the agent keeps retrying`,
