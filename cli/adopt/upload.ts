@@ -15,7 +15,7 @@ export async function upload(stateDir: string, seen: Observation): Promise<strin
   const files = readHostFiles(stateDir); // read each time, because the agent renews the certificate
   if (files?.ok !== true || files.value.own === undefined)
     return `cannot read this host's certificate in ${stateDir}`;
-  const { servers, rootsPem, own } = files.value;
+  const { knownServers, rootsPem, own } = files.value;
   const ports = Map.groupBy(seen.received, ({ protocol, port }) => `${protocol} ${port}`);
   const received = [...ports.values()].flatMap((calls) => calls.slice(0, CALLERS_OF_PORT_MAX));
   const body = JSON.stringify({ ...seen, received });
@@ -29,7 +29,7 @@ export async function upload(stateDir: string, seen: Observation): Promise<strin
     return first === undefined ? message : `${message}: ${first.path} ${first.reason}`;
   };
   const reasons = await Promise.all(
-    servers.map((server) => send(server).catch((error: Error) => error.message)),
+    knownServers.map((server) => send(server).catch((error: Error) => error.message)),
   );
   return reasons.includes(undefined) ? undefined : reasons.join("; ");
 }

@@ -26,8 +26,9 @@ export interface StoredCertificate {
 export interface HostFiles {
   readonly host: string;
   readonly trustDomain: string;
-  /** Includes the servers that were added after the join. */
   readonly servers: readonly string[];
+  /** `servers`, and each server that the agent has learned since. Some may be gone for good. */
+  readonly knownServers: readonly string[];
   readonly directory: FileMode;
   readonly files: readonly FileMode[];
   readonly roots: readonly Root[];
@@ -73,7 +74,7 @@ function readAll(stateDir: string): HostFiles {
   const stored = readJson(join(stateDir, "servers.json"), []);
   const learned = stored["joinedAtMs"] === host["joinedAtMs"] ? stored : {};
   const movedTo = textsIn(learned["movedTo"]);
-  const preferred = movedTo.length > 0 ? movedTo : textsIn(host["servers"]);
+  const servers = movedTo.length > 0 ? movedTo : textsIn(host["servers"]);
   const trust = readJson(join(stateDir, "trust.json"), damaged);
   const roots = textsIn(trust["roots"]).flatMap((pem) => certificatesIn(pem));
   const directory = join(stateDir, "identities");
@@ -89,7 +90,8 @@ function readAll(stateDir: string): HostFiles {
   return {
     host: textIn(host["host"]),
     trustDomain: textIn(host["trustDomain"]),
-    servers: [...new Set([...preferred, ...textsIn(learned["servers"])])],
+    servers,
+    knownServers: [...new Set([...servers, ...textsIn(learned["servers"])])],
     directory: modeOf(stateDir),
     files: ["host.json", "trust.json", ...names.map((name) => `identities/${name}`)].map((name) =>
       modeOf(join(stateDir, name)),

@@ -26,11 +26,11 @@ export async function deregisterHost(stateDir: string): Promise<DeregisterResult
   const files = readHostFiles(stateDir);
   if (files === undefined) return { is: "never_joined" };
   if (!files.ok) return { is: "failed", host: "HOST", why: files.error.why };
-  const { host, servers, rootsPem, own } = files.value;
+  const { host, knownServers, rootsPem, own } = files.value;
   if (own === undefined) return { is: "failed", host, why: "its certificate cannot be read" };
   const reasons: string[] = [];
   let hasOtherSession = false;
-  for (const server of servers) {
+  for (const server of knownServers) {
     const refusal = await sendDelete(server, rootsPem, own);
     if (refusal === undefined) return { is: "deregistered", host };
     if (refusal.code === "serves_elsewhere") return { is: "copy", host, why: refusal.why };

@@ -106,7 +106,14 @@ describe.skipIf(!isHere)("docs/operations", () => {
   });
 
   test("hosts: the redirect is removed and applied, and a saved firewall loads", async () => {
-    await runCode(a, "hosts", "redirect plan", "redirect status", "nft list set", "redirect remove");
+    await runCode(
+      a,
+      "hosts",
+      "redirect plan",
+      "redirect status",
+      "nft list set",
+      "redirect remove",
+    );
     await until(c, PLAINTEXT, /200/);
     await runCode(a, "hosts", "--confirm-within", "redirect confirm", "nft list counters");
     await until(c, PLAINTEXT, /000/);
@@ -124,9 +131,10 @@ describe.skipIf(!isHere)("docs/operations", () => {
     const configs = ["endpoints", "policies", "routes"].map((name) => `meshctl config ${name}`);
     await runCode(a, "troubleshooting", ...configs, "meshctl renew", "agent --check-config");
     await runCode(b, "production-checklist", "meshctl check");
+    a.write("etc/systemd/system/ironmesh-agent.service.d/low.conf", "[Service]\nLimitNOFILE=9000");
+    await a.sh("systemctl daemon-reload");
     await runScript(a, codeOf("troubleshooting", "ln -sfnT").replace("NAME", "$(ls $_)"));
     await expectTraffic();
-    await a.sh("prlimit --nofile=9000 --pid $(systemctl show -P MainPID ironmesh-agent)");
     await until(a, codeOf("sizing", "meshctl check"), /warning .* 9000 files/);
   });
 
@@ -209,7 +217,9 @@ describe.skipIf(!isHere)("docs/operations", () => {
 
   test("root-rotation and mesh-secret: planned, and after a compromise", async () => {
     await runCode(c, "root-rotation", "--pause >");
-    expect(await b.sh(`cat ${STATE}/ca/root.pem`)).toStartWith(await c.sh("cat /root/new-root.pem"));
+    expect(await b.sh(`cat ${STATE}/ca/root.pem`)).toStartWith(
+      await c.sh("cat /root/new-root.pem"),
+    );
     await expectTraffic();
     await b.sh("systemctl stop ironmesh-server");
     await runCode(c, "mesh-secret", "rotate-secret");
@@ -231,7 +241,11 @@ describe.skipIf(!isHere)("docs/operations", () => {
       await mountPki(vault, "pki");
       const root = await newRoot(vault, "pki", { not_before_duration: "20m" });
       const file = "/etc/ironmesh/vault-credential";
-      c.write(file, runPage(vault, hosts.directory, ["ip", "netns", "exec", namespace]).token, 0o600);
+      c.write(
+        file,
+        runPage(vault, hosts.directory, ["ip", "netns", "exec", namespace]).token,
+        0o600,
+      );
       await c.sh(`printf 'vault-address ${vault.url}\nvault-token-file ${file}\n' >>${CONFIG}`);
       await c.sh(`chown ironmesh-server ${file}; systemctl restart ironmesh-server`);
       await runCode(c, "vault", "rotate --vault");
