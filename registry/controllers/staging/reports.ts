@@ -21,13 +21,15 @@ export const stageQuery = z.strictObject({ id: z.string().max(64) });
 const share = z.array(stageReport.extend({ host: z.string(), rejection: z.string().optional() }));
 
 export interface ReportsDeps {
-  readonly hub: Pick<Hub, "latest" | "sessionOf">;
+  readonly hub: Pick<Hub, "latest" | "sessionOf" | "connectedHosts">;
   readonly others: Pick<OtherServers, "query">;
 }
 
 export class StageReports {
   readonly #deps: ReportsDeps;
   readonly #reports = new Map<string, StageReport>();
+  /** Includes the hosts whose reports were not retained. */
+  readonly #senders = new Set<string>();
   #id = "";
 
   constructor(deps: ReportsDeps) {
@@ -38,8 +40,9 @@ export class StageReports {
   add(host: string, report: StageReport): void {
     const unit = this.#unitFor(host, report.id);
     if (unit === undefined) return;
-    if (this.#id !== unit.id) this.#reports.clear();
+    if (this.#id !== unit.id) for (const old of [this.#reports, this.#senders]) old.clear();
     this.#id = unit.id;
+    this.#senders.add(host);
     if (unit.stage === "baseline" && !this.#reports.has(host)) {
       const alike = [...this.#reports.values()].filter(
         ({ edges }) => edges[0]?.reporter === report.edges[0]?.reporter,
@@ -49,11 +52,17 @@ export class StageReports {
     this.#reports.set(host, report);
   }
 
-  /** The reports of this server's agents. */
+  /** The reports of this server's agents. An empty one shows that a connected host's is still due. */
   here(id: string): HostReport[] {
     const wanted = [...this.#reports].filter(
       ([host]) => id === this.#id && this.#unitFor(host, id),
     );
+    const due = this.#deps.hub.connectedHosts.find(
+      (host) =>
+        !(id === this.#id && this.#senders.has(host)) &&
+        this.#unitFor(host, id)?.stage === "baseline",
+    );
+    if (due !== undefined) wanted.unshift([due, { type: "stage", id, overMs: {}, edges: [] }]);
     return fitting(
       wanted.map(([host, report]) => {
         const reason = this.#deps.hub.sessionOf(host)?.nack?.reasons[0];

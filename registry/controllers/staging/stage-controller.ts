@@ -18,10 +18,7 @@ import type { MeshState, StagedRecord, Store } from "../../store/store.ts";
 import type { PendingChanges, StepRefusal } from "../pending-changes.ts";
 import { chooseHosts } from "./canaries.ts";
 import { type HostReport, type ReportsDeps, StageReports } from "./reports.ts";
-import { verdictOf } from "./verdict.ts";
-
-/** The baseline waits this much longer for hosts that may be down. */
-const BASELINE_WAIT_MS = 2_000;
+import { isBaselineOver, verdictOf } from "./verdict.ts";
 
 export interface StageControllerDeps extends ReportsDeps {
   readonly pending: PendingChanges;
@@ -108,8 +105,7 @@ export class StageController {
     elapsedMs: number,
     { hosts }: MeshState,
   ): Transition | undefined {
-    const isLate = reports.length > 0 && elapsedMs >= record.stageMs + BASELINE_WAIT_MS;
-    if (reports.length < hosts.length && !isLate) return undefined;
+    if (!isBaselineOver(reports, hosts.length, elapsedMs - record.stageMs)) return undefined;
     const members = hosts.map(({ name }) => name);
     const chosen = chooseHosts(record.checks, reports, members);
     const next = {
@@ -121,7 +117,7 @@ export class StageController {
     if (canaries.length > 0)
       return (state) =>
         updateStaged(state, { ...next, phase: "applying" }, `sent to ${canaries.join(", ")}`);
-    const why = record.checks.withoutCanaries ?? "no affected host had traffic";
+    const why = record.checks.withoutCanaries ?? "no affected host reported traffic";
     return toAllHosts({ ...next, notes: [`no canary stage: ${why}`] });
   }
 

@@ -9,7 +9,7 @@ import type { GrownSeries } from "../../../agent/observe/metrics/series-growth.t
 import type { StageChecks } from "../../store/store.ts";
 import { chooseHosts } from "./canaries.ts";
 import type { HostReport } from "./reports.ts";
-import { verdictOf } from "./verdict.ts";
+import { isBaselineOver, verdictOf } from "./verdict.ts";
 
 const NONE: ChangeScope = { services: [], clients: [], destinations: [], backed: [] };
 const ROUTE: StageChecks = {
@@ -198,4 +198,13 @@ test("a canary is a host with traffic, and a change without traffic is reported 
     run(ROUTE, ({ host, runs }) => (host === "c3" ? runs && { status: 503 } : { count: 0 })),
   ).toStartWith("canary:");
   expect(run(ROUTE, () => ({ count: 0 }))).toContain("not verified");
+});
+
+test("the baseline waits longer for a slow host than for a disconnected one", () => {
+  const busy = { overMs: { baseline: 4_000 }, edges: [{}] } as unknown as HostReport;
+  const slow = { ...busy, overMs: {}, edges: [] };
+  expect(isBaselineOver([busy], 2, 3_000)).toBe(true);
+  expect(isBaselineOver([busy, slow], 2, 3_000)).toBe(false);
+  expect(isBaselineOver([busy, slow], 2, 20_000)).toBe(true);
+  expect(isBaselineOver([slow], 2, 20_000)).toBe(false);
 });

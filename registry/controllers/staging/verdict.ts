@@ -1,4 +1,4 @@
-// Decides whether a staged change that some hosts run waits, proceeds or is reverted. Pure.
+// Decides whether a staged change waits, proceeds or is reverted. Pure.
 import type { StageChecks, StagedRecord } from "../../store/store.ts";
 import { CERTAIN, findHarm, type Harm, LIKELY, listed } from "./harm.ts";
 import type { HostReport } from "./reports.ts";
@@ -6,6 +6,8 @@ import { type Samples, samplesOf } from "./samples.ts";
 
 /** A stage waits this much longer for a missing report. */
 const SILENT_WAIT_MS = 8_000;
+/** The baseline waits this much longer for hosts that are not connected. */
+const ABSENT_WAIT_MS = 2_000;
 /** With fewer calls, only an outage would have been detected. */
 const FEW_CALLS = 50;
 const REASONS_MAX = 3;
@@ -15,6 +17,18 @@ export type Verdict =
   | { readonly is: "proceed" | "revert"; readonly notes: readonly string[] };
 
 type Staged = Pick<StagedRecord, "phase" | "checks" | "canaries" | "awaited" | "stageMs">;
+
+/** `lateMs` is the time since the baseline's regular end. A slow host must not pass for an idle one. */
+export function isBaselineOver(
+  reports: readonly HostReport[],
+  hostCount: number,
+  lateMs: number,
+): boolean {
+  const done = reports.filter(({ overMs }) => overMs.baseline !== undefined);
+  if (done.length >= hostCount) return true;
+  const isUsable = done.length === reports.length && done.some(({ edges }) => edges.length > 0);
+  return done.length > 0 && lateMs >= (isUsable ? ABSENT_WAIT_MS : 2 * SILENT_WAIT_MS);
+}
 
 /** `elapsedMs` is the time since this server first saw the stage. */
 export function verdictOf(
