@@ -108,9 +108,12 @@ export class StageController {
     if (!isBaselineOver(reports, hosts.length, elapsedMs - record.stageMs)) return undefined;
     const members = hosts.map(({ name }) => name);
     const chosen = chooseHosts(record.checks, reports, members);
+    const late = reports.filter(({ overMs }) => overMs.baseline === undefined);
+    const notes = late.map(({ host }) => `warning: ${host} reported no baseline in time`);
     const next = {
       ...record,
       ...chosen,
+      notes,
       untilMs: this.#deps.clock.wallMs() + deadlineMsOf(record),
     };
     const { canaries } = chosen;
@@ -118,7 +121,7 @@ export class StageController {
       return (state) =>
         updateStaged(state, { ...next, phase: "applying" }, `sent to ${canaries.join(", ")}`);
     const why = record.checks.withoutCanaries ?? "no affected host reported traffic";
-    return toAllHosts({ ...next, notes: [`no canary stage: ${why}`] });
+    return toAllHosts({ ...next, notes: [...notes, `no canary stage: ${why}`] });
   }
 
   #afterStage(
