@@ -57,7 +57,7 @@ function underDeno(runtime: string): void {
   });
 
   test("a staged change is committed across a server's restart, and a bad one is reverted", () => {
-    expect(suite("lifecycle/staged", "a good change|hang")).toBe(2);
+    expect(suite("lifecycle/staged", "a good change|requests hang")).toBe(2);
   });
 
   test("a server is backed up and restored at another address", () => {
