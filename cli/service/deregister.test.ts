@@ -107,8 +107,8 @@ test("leave on a host that never joined prints no warning", async () => {
 test("leave on a possible clone tries the next server, and names the command that removes the host", async () => {
   const stateDir = await joined("vm-4");
   const state = JSON.parse(readFileSync(`${stateDir}/host.json`, "utf8"));
-  const servers = [registry.url, registry.url];
-  writeFileSync(`${stateDir}/host.json`, JSON.stringify({ ...state, servers }));
+  const servers = [`${registry.url}/`]; // stands for a server that was added after the join
+  writeFileSync(`${stateDir}/servers.json`, JSON.stringify({ ...state, servers }));
   const refuse: typeof exchanges.exchange = async (socket) => {
     socket.destroy();
     return { status: 409, body: JSON.stringify({ error: { code: "session_elsewhere" } }) };

@@ -13,6 +13,7 @@ This page lists every command, as \`meshctl COMMAND --help\` and \`man meshctl\`
 | 0 | success |
 | 1 | the command failed, or found a problem or a difference |
 | 2 | the command line is invalid |
+| 3 | a staged change was reverted |
 
 | Variable | Effect |
 | --- | --- |
