@@ -19,6 +19,7 @@ export const REPORTING_FIELDS = [
   "accessLogFormat",
   "accessLogEncoding",
   "audit",
+  "staging", // only servers read it
 ];
 
 /** Maps `KIND.FIELD` to the form of its value, or to its allowed values. */

@@ -534,11 +534,8 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     accessLogFormat: "string",
     accessLogEncoding: ["TEXT","JSON"],
     jwtIssuer: "text",
+    staging: "mapping",
     audit: "mapping",
-  },
-  "MeshConfig.staging": {
-    byDefault: "boolean",
-    stageDuration: "time",
   },
   "Workload": {
     hosts: "list",
