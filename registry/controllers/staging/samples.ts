@@ -27,6 +27,8 @@ export interface Sample extends EdgeName {
   readonly now: Period;
   /** The share of calls that may go to other workloads, according to the prediction. */
   readonly mayMove: number;
+  /** The change has a rule for these calls that replay could not evaluate. */
+  readonly isUnpredicted: boolean;
 }
 
 export interface Samples {
@@ -104,6 +106,7 @@ function samplerOf(
     before: periodOf(before),
     now: periodOf(now),
     mayMove,
+    isUnpredicted: effects.some(({ kind }) => kind === "unknown"),
   });
 }
 

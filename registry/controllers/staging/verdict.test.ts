@@ -95,7 +95,11 @@ function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => al
   return "waits";
 }
 
-const predicted = (checks: StageChecks, kind: "refused" | "moved", share = 1): StageChecks => ({
+const predicted = (
+  checks: StageChecks,
+  kind: "refused" | "moved" | "unknown",
+  share = 1,
+): StageChecks => ({
   ...checks,
   effects: [{ kind, caller: "shop", service: "web", share, to: { service: "web" } }],
 });
@@ -169,6 +173,20 @@ test.each<[string, Model]>([
 ])("%s cannot revert a tightening, and the operator is warned", (_, model) => {
   expect(run({ ...POLICY, hasPlugins: true }, model)).toMatch(
     /^committed: warning: .*no tightening/,
+  );
+});
+
+test("unpredicted denials of one client host revert a policy only if a destination reports them too", () => {
+  const unknown = predicted(POLICY, "unknown");
+  const reportedBy =
+    (...hosts: string[]): Model =>
+    ({ host, stage }) =>
+      stage === 2 && hosts.includes(host) && { status: 403 };
+  expect(run(unknown, reportedBy("c1", "d1"))).toStartWith("all:");
+  expect(run(unknown, reportedBy("c1"))).toStartWith("committed: warning");
+  expect(run(unknown, reportedBy("d1"))).toStartWith("committed: warning");
+  expect(run({ ...unknown, isConfirmed: true }, reportedBy("c1", "d1"))).toStartWith(
+    "committed: warning",
   );
 });
 

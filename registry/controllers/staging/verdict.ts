@@ -70,13 +70,16 @@ export function verdictOf(
 
 /**
  * True if the harm remains without the reports of any single host. A client can provoke any response
- * from honest destinations, so only clients are witnesses. The exception is a 5xx after a change of
- * plug-ins, because retries may hide it from the clients.
+ * from honest destinations, so only clients are witnesses. Destinations also count for:
+ * - a 5xx after a change of plug-ins, because retries may hide it from the clients;
+ * - denials of a client's usual calls that replay could not predict, unless the operator confirmed.
  */
-function isCorroborated({ exposed, controls }: Samples, { hasPlugins }: StageChecks): boolean {
+function isCorroborated({ exposed, controls }: Samples, checks: StageChecks): boolean {
+  const withPlugins = checks.hasPlugins ? exposed : [];
+  const unpredicted = checks.isConfirmed ? [] : exposed.filter((one) => one.isUnpredicted);
   const harmWithout = (excluded: string | undefined): Harm | undefined => {
-    const at = (end: string) => {
-      const some = exposed.filter(({ host, reporter }) => host !== excluded && reporter === end);
+    const at = (end: string, samples = exposed) => {
+      const some = samples.filter(({ host, reporter }) => host !== excluded && reporter === end);
       const others = controls.filter(({ host }) => host !== excluded);
       return findHarm({ exposed: some, controls: others }, LIKELY).filter(
         (one) => one.isPersistent,
@@ -85,7 +88,8 @@ function isCorroborated({ exposed, controls }: Samples, { hasPlugins }: StageChe
     return (
       // An external client can provoke denials at several gateways.
       at("source").find((one) => one.hasLostSuccesses || !one.outcome.startsWith("4")) ??
-      (hasPlugins ? at("destination").find(({ outcome }) => outcome.startsWith("5")) : undefined)
+      at("destination", withPlugins).find(({ outcome }) => outcome.startsWith("5")) ??
+      at("destination", unpredicted).find((one) => one.outcome === "403" && one.hasLostSuccesses)
     );
   };
   if (harmWithout(undefined) === undefined) return false;
