@@ -297,7 +297,15 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     await mesh.open();
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
     const pending = new PendingChanges({ ...deps, hub, mesh });
-    const stages: StageController = new StageController({ ...deps, pending, hub, others, store });
+    const userSessions = new SessionStore({ store, cipher, clock, changeAccess });
+    const stages: StageController = new StageController({
+      ...deps,
+      pending,
+      hub,
+      others,
+      store,
+      userSessions,
+    });
     const steps = new AdoptController({ hub, meshSessions, mesh, store, clock, pending });
     const adoption = { steps, observations: new Observations(config.stateDir) };
     const revocations = new RevocationController(await store.state(), {
@@ -324,7 +332,6 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         changeHosts: (user, compute) => mesh.changeHosts(user, compute),
       },
     );
-    const userSessions = new SessionStore({ store, cipher, clock, changeAccess });
     const logins = new Logins({ sessions: userSessions, cipher, clock, log });
     const operators = new OperatorSessions({ store, userSessions, clock });
     const limits = new Limits(clock);

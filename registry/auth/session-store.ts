@@ -86,6 +86,12 @@ export class SessionStore {
     return roles.length === 0 ? err("unbound") : ok({ ...session, roles });
   }
 
+  /** The current roles of the session whose token has this hash. Empty once it is removed. */
+  async rolesOf(sha256: string): Promise<readonly Role[]> {
+    const session = this.#open<Session>(await this.#deps.store.secret(SESSION + sha256));
+    return session ? boundRoles(session, (await this.provider())?.bindings ?? []) : [];
+  }
+
   /**
    * Stores a session and its audit record. `authenticatedBy` is the provider that authenticated the
    * user; `from` is the client's address.

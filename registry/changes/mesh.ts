@@ -54,10 +54,12 @@ import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts
 import { HostReports } from "./host-reports.ts";
 import { lint } from "./lint.ts";
 import {
+  deletedWithPending,
   needsPending,
   type OtherChange,
   pendingBeside,
   refusedWithPending,
+  undoIn,
   withUndo,
 } from "./pending/other-changes.ts";
 import { type DeletionRequest, planDeletions } from "./review/deletions.ts";
@@ -284,7 +286,7 @@ export class Mesh {
           titles,
           onPlanned,
           problems: all,
-          applied: documents,
+          applied: [...documents, ...deletedWithPending(request, documents, state)],
           check: roleCheckOf(request),
           stage: request.stage,
           review: { ...request, edits },
@@ -600,10 +602,13 @@ export class Mesh {
     if (!made.ok) return err({ code: "invalid_resource", problems: made.error });
     const { value: candidate } = made;
     if (!isEmpty && current.ok) onPlanned?.({ before: current.value, after: candidate });
+    // An undo brings back the errors that the pending change repaired. They must not block it.
+    const undo = undoIn(state, change);
+    const base = undo ? this.#candidates.make(stateAfter(state, undo)) : current;
     const verdict = isEmpty
       ? { problems: [], adopt() {} }
       : await this.#dryCompiler.validate({
-          current: current.ok ? current.value : undefined,
+          current: base.ok ? base.value : undefined,
           candidate,
           put: change.put,
           removed: editsOf(state, [], change.remove).map(({ subject }) => subject),

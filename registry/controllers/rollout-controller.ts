@@ -120,7 +120,9 @@ export class RolloutController {
     this.#published = latest;
     const before = new Map(this.#rollouts.map((one) => [`${one.name} ${one.status.sinceMs}`, one]));
     const nowMs = this.#deps.clock.nowMs();
-    this.#rollouts = (latest?.resources ?? []).flatMap((document) => {
+    // A pending edit must not set the stored Rollout's weight, or end its supervision.
+    const stored = latest?.overlay?.stored ?? latest;
+    this.#rollouts = (stored?.resources ?? []).flatMap((document) => {
       const { kind, metadata, status } = document;
       if (kind !== "Rollout" || status === undefined) return [];
       const name = `${metadata.namespace}/${metadata.name}`;

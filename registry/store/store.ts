@@ -125,6 +125,8 @@ export interface PendingRecord {
 
 /** A change of `meshctl apply --staged`. */
 export interface StagedRecord extends PendingRecord {
+  /** The hash of the author's token, and its roles at the start. */
+  readonly credential: { readonly sha256: string; readonly roles: readonly Role[] };
   readonly isByWriter: boolean;
   readonly stageMs: number;
   readonly checks: StageChecks;

@@ -6,6 +6,8 @@ import type { StagedChanges, StagedView } from "../../agent/api/staging/staged-c
 import { eventually } from "../../test/support/hosts/hosts.ts";
 import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+import { app } from "../../test/support/server/resource-repository.ts";
+import { keyOf } from "../store/store.ts";
 
 let mesh: ReportingMesh;
 let writer = "";
@@ -103,6 +105,51 @@ test("a writer stages only within its role, briefly, and pauses for others", asy
   await decide("confirm", writer);
   expect((await apply("staged=1", policy("more", "shop"), writer)).status).toBe(409);
   expect(await isStored("own")).toBe(true);
+});
+
+test.each([
+  ["revoked", "DELETE", "/revoked", undefined],
+  ["replaced", "POST", "", { name: "replaced", replaces: true }],
+  ["demoted", "PUT", "/demoted/roles", { roles: ["read"] }],
+] as const)("the change of a %s operator is reverted", async (name, method, path, body) => {
+  const { token } = (await mesh.request<{ token: string }>("POST", "/v1/operators", { name })).body;
+  await apply("staged=1&stageMs=600000", policy("planted"), token);
+  await mesh.request(method, `/v1/operators${path}`, body);
+  await until("reverted");
+  expect((await latest()).notes).toEqual([`${name} lost its token, session or role`]);
+});
+
+test("an urgent prune reverts the staged creation of a resource that it omits", async () => {
+  const applySet = { name: "omitting", prunes: true };
+  await post("/v1/apply", { documents: [policy("kept")], applySet });
+  await post("/v1/apply?staged=1", { documents: [policy("kept"), policy("mistake")], applySet });
+  await post("/v1/apply?staged=0", { documents: [policy("kept")], applySet });
+  expect((await latest()).state).toBe("reverted");
+});
+
+test("a Rollout stays supervised until its staged deletion is committed", async () => {
+  const [type, name] = [{ apiVersion: "ironmesh.dev/v1", kind: "Rollout" }, "moving"];
+  const spec = { from: { host: "web" }, to: { host: "next" } };
+  await mesh.apply([app("next"), { ...type, metadata: { name }, spec }]);
+  await post("/v1/apply?staged=1", {
+    documents: [],
+    delete: [{ ...type, namespace: "default", name }],
+  });
+  expect((await latest()).state).toBe("baseline");
+  expect(JSON.stringify((await mesh.request("GET", "/v1/rollouts")).body)).toContain(name);
+});
+
+test("a staged repair can be reverted, although that brings an error back", async () => {
+  const { resources } = (await mesh.request<ListResponse>("GET", "/v1/resources?name=web")).body;
+  const metadata = { name: "twin", namespace: "default" };
+  const put = resources.map((one) => ({ ...one, metadata }));
+  await mesh.registry.close();
+  await mesh.changeStore(1, () => ["store a clashing Workload"], "test", [], put);
+  await mesh.restart();
+  const repair = { documents: [], delete: put.map(keyOf) };
+  await post("/v1/apply?staged=1", repair);
+  expect((await decide("undo")).body).toMatchObject({ state: "reverted" });
+  await post("/v1/apply", repair);
 });
 
 test("the MeshConfig makes staging the default, and a restarted server reverts an overdue change", async () => {

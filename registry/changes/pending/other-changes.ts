@@ -10,11 +10,12 @@ import {
   withOverlay,
 } from "../../model/pending/pending-change.ts";
 import type { MeshState } from "../../store/store.ts";
+import { type DeletionRequest, planDeletions } from "../review/deletions.ts";
 
 export interface OtherChange {
   readonly change: StepChange;
   readonly problems: readonly Problem[];
-  /** All resources of an apply, including the unchanged ones. */
+  /** All resources of an apply, including unchanged ones and those of deletedWithPending(). */
   readonly applied?: readonly ResourceDocument[];
   /** Absent: the author may change everything. */
   readonly check?: EditCheck | undefined;
@@ -23,8 +24,27 @@ export interface OtherChange {
 /** The pending change, unless `change` writes its record. */
 export function pendingBeside(state: MeshState, change: StepChange): PendingChange | undefined {
   const pending = pendingOf(state);
-  const records = [...(change.putStaged ?? []), ...change.putHosts.map(({ step }) => step)];
-  return records.some((one) => one?.id === pending?.record.id) ? undefined : pending;
+  return recordIn(change, pending) ? undefined : pending;
+}
+
+/** The undo of the pending change alone, if `change` contains it. */
+export function undoIn(state: MeshState, change: StepChange): StepChange | undefined {
+  const pending = pendingOf(state);
+  return recordIn(change, pending)?.phase === "undone" ? pending?.end("undone", [], 0) : undefined;
+}
+
+const recordIn = ({ putStaged = [], putHosts }: StepChange, pending: PendingChange | undefined) =>
+  [...putStaged, ...putHosts.map(({ step }) => step)].find((one) => one?.id === pending?.record.id);
+
+/** The resources that the request would delete after the pending change's commit. */
+export function deletedWithPending(
+  request: DeletionRequest,
+  documents: readonly ResourceDocument[],
+  state: MeshState,
+): readonly ResourceDocument[] {
+  const pending = pendingOf(state);
+  const planned = pending && planDeletions(request, documents, withOverlay(state, pending));
+  return planned?.ok ? planned.value.deleted : [];
 }
 
 /** Adds the undo of the pending change to the same transaction. */

@@ -16,13 +16,14 @@ import {
 } from "../../model/pending/staged-changes.ts";
 import type { MeshState, StagedRecord, Store } from "../../store/store.ts";
 import type { PendingChanges, StepRefusal } from "../pending-changes.ts";
+import { type AuthorDeps, isAuthorized } from "./author.ts";
 import { chooseHosts } from "./canaries.ts";
 import { type HostReport, type ReportsDeps, StageReports } from "./reports.ts";
 import { isBaselineOver, verdictOf } from "./verdict.ts";
 
-export interface StageControllerDeps extends ReportsDeps {
+export interface StageControllerDeps extends ReportsDeps, AuthorDeps {
   readonly pending: PendingChanges;
-  readonly store: Pick<Store, "state">;
+  readonly store: Pick<Store, "state" | "operators">;
   readonly clock: Clock;
   readonly log: Log;
 }
@@ -88,10 +89,14 @@ export class StageController {
       this.#seen = { phaseVersion, atMs: clock.nowMs() };
     const reports = await this.reports.all(id);
     const elapsedMs = clock.nowMs() - this.#seen.atMs;
-    const transition =
+    const regular =
       record.phase === "preparing"
         ? this.#afterBaseline(record, reports, elapsedMs, state)
         : this.#afterStage(record, reports, elapsedMs);
+    const notes = [`${user} lost its token, session or role`];
+    const revoke: Transition = (now) =>
+      pendingStage(now, record).end("undone", notes, clock.wallMs());
+    const transition = (await isAuthorized(record, this.#deps)) ? regular : revoke;
     if (transition === undefined) return undefined;
     const done = await pending.commit({ user, isByWriter }, id, (now) =>
       stagedIn(now)?.phaseVersion === phaseVersion ? transition(now) : NO_CHANGE,

@@ -10,7 +10,7 @@ import { err, ok, type Result } from "../../../agent/base/result.ts";
 import type { ApplyRequest, Mesh, Refusal } from "../../changes/mesh.ts";
 import { editsOf } from "../../model/edits.ts";
 import { newestFirst, startStaged } from "../../model/pending/staged-changes.ts";
-import type { MeshState, Store } from "../../store/store.ts";
+import type { MeshState, StagedRecord, Store } from "../../store/store.ts";
 import type { PendingChanges } from "../pending-changes.ts";
 import { checksOf } from "./checks.ts";
 import type { StageController } from "./stage-controller.ts";
@@ -23,7 +23,7 @@ const WRITER_PAUSE_MS = 3_000;
 const CHARS_MAX = 2_000_000;
 const UNITS_MAX = 5_000;
 
-export interface Staging {
+export interface Staging extends Pick<StagedRecord, "credential"> {
   /** Absent: the MeshConfig decides. */
   readonly isStaged?: boolean | undefined;
   readonly stageMs?: number | undefined;
@@ -58,7 +58,7 @@ export async function applyOrStage(
   const isStaged = staging.isStaged ?? (byDefault === true && request.undoes === undefined);
   if (!isStaged || request.isDryRun) return mesh.apply(request);
   const usualMs = stageDuration === undefined ? STAGE_DEFAULT_MS : durationMs(stageDuration);
-  const { stageMs = usualMs, isConfirmed } = staging;
+  const { stageMs = usualMs, isConfirmed, credential } = staging;
   const stageMaxMs = Math.max(usualMs, WRITER_STAGE_MAX_MS);
   if (isByWriter && stageMs > stageMaxMs)
     return refusal("forbidden", `a writer's stage may last up to ${stageMaxMs / 1_000} s`);
@@ -89,7 +89,7 @@ export async function applyOrStage(
         isConfirmed,
       });
       const start = { id, by, isByWriter, put, remove, stageMs, checks, sinceMs: clock.wallMs() };
-      return refuseStart(state) ?? ok(startStaged(state, start));
+      return refuseStart(state) ?? ok(startStaged(state, { ...start, credential }));
     },
   });
   if (!applied.ok) return applied;

@@ -9,14 +9,15 @@ import {
   type StagedChanges,
 } from "../../../agent/api/staging/staged-change.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
+import { hashOfSecret } from "../../ca/secrets.ts";
 import type { StagedApplyDeps, Staging } from "../../controllers/staging/staged-apply.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+import { bearerOf, type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
 
 const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
 
 /** Reads the query parameters `staged`, `stageMs` and `confirmed` of an apply. */
-export function stagingOf(c: Context): Result<Staging, Response> {
+export function stagingOf(c: Context<OperatorEnv>): Result<Staging, Response> {
   const { staged, stageMs, confirmed } = c.req.query();
   if (staged !== undefined && staged !== "0" && staged !== "1")
     return err(refuse(c, 400, "bad_request", "`staged` must be 0 or 1"));
@@ -26,6 +27,7 @@ export function stagingOf(c: Context): Result<Staging, Response> {
     isStaged: staged === undefined ? undefined : staged === "1",
     stageMs: stageMs === undefined ? undefined : Math.round(Number(stageMs)),
     isConfirmed: confirmed === "1",
+    credential: { sha256: hashOfSecret(bearerOf(c) ?? ""), roles: c.get("roles") },
   });
 }
 

@@ -26,7 +26,7 @@ export const newestFirst = ({ staged = [] }: MeshState): StagedRecord[] =>
 
 export type StagedStart = Pick<
   StagedRecord,
-  "id" | "by" | "isByWriter" | "put" | "remove" | "stageMs" | "checks" | "sinceMs"
+  "id" | "by" | "credential" | "isByWriter" | "put" | "remove" | "stageMs" | "checks" | "sinceMs"
 >;
 
 export function startStaged(state: MeshState, start: StagedStart): StepChange {

@@ -4,6 +4,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { DiscoveredService } from "../../../agent/api/operator/discovered.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
 import {
   type BreakdownSample,
@@ -91,6 +92,7 @@ export class ReportingMesh {
     linesOf: (i: number) => readonly string[],
     user = "test",
     putDiscovered: readonly DiscoveredService[] = [],
+    put: readonly ResourceDocument[] = [],
   ): Promise<void> {
     const store = new SqliteStore({
       path: embeddedFile(join(this.#directory, "server")),
@@ -99,7 +101,7 @@ export class ReportingMesh {
     const { version } = await store.position();
     for (let i = 0; i < versions; i++)
       await store.commit({
-        put: [],
+        put,
         remove: [],
         putHosts: [],
         removeHosts: [],

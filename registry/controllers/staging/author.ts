@@ -1,0 +1,20 @@
+// Checks that the author of a staged change still has its access. A change may reach the hosts minutes
+// after its request, so a stolen token could otherwise act after its revocation.
+import { isAdmin, type Role } from "../../../agent/api/operator/roles.ts";
+import type { SessionStore } from "../../auth/session-store.ts";
+import type { StagedRecord, Store } from "../../store/store.ts";
+
+export interface AuthorDeps {
+  readonly store: Pick<Store, "operators">;
+  readonly userSessions: Pick<SessionStore, "rolesOf">;
+}
+
+/** False once the token or session is revoked, replaced or suspended, or has lost a role. */
+export async function isAuthorized(
+  { credential: { sha256, roles } }: StagedRecord,
+  { store, userSessions }: AuthorDeps,
+): Promise<boolean> {
+  const operator = (await store.operators()).find((one) => one.secretSha256 === sha256);
+  const now: readonly Role[] = operator?.roles ?? (await userSessions.rolesOf(sha256));
+  return isAdmin(now) || roles.every((role) => now.includes(role));
+}
