@@ -103,6 +103,15 @@ test("a writer prunes only resources that it may delete", async () => {
   expect(await prune()).toMatchObject(ending(1, "your roles do not allow"));
 });
 
+test("a writer cannot add a Workload to the set that an admin prunes", async () => {
+  const web = app("web", "team");
+  await repo.mesh.apply([web]);
+  const join = () => repo.writer("apply -f - --applyset mesh", input(web));
+  expect(await join()).toMatchObject(ending(1, "decides which prune deletes"));
+  await repo.admin("apply -f - --applyset mesh", input(web));
+  expect(await join()).toMatchObject({ exitCode: 0 });
+});
+
 test.each(["delete ap readers", `apply ${SET}`])(
   "`%s` opens a workload only after a confirmation",
   async (command) => {

@@ -34,7 +34,9 @@ export async function runChange(
   options: ChangeOptions,
 ): Promise<void> {
   const isForced = options.force === true;
-  const plan = await dryRunChange(terminal, change, isForced);
+  // A prediction waits for agents, so a hostile host could delay an urgent change.
+  const skipsPrediction = options.now && options.yes && !options.dryRun;
+  const plan = await dryRunChange(terminal, change, { isForced, skipsPrediction });
   if (options.dryRun === true) {
     await print(terminal, options.output, plan, () => tableOf(plan, " (dry run)"));
     return printEffects(terminal, plan);
@@ -64,8 +66,8 @@ export async function runChange(
 }
 
 /** Runs the change on the server without storing it, and prints its warnings. */
-export const dryRunChange = (terminal: Terminal, change: Change, isForced = false) =>
-  send(terminal, change, { isDryRun: true, isForced }, []);
+export const dryRunChange = (terminal: Terminal, change: Change, how: ApplyOptions = {}) =>
+  send(terminal, change, { ...how, isDryRun: true }, []);
 
 /** Prints the predicted effect on traffic, and the workloads that become open, to standard error. */
 export function printEffects(terminal: Terminal, { prediction, opened = [] }: ApplyResponse): void {

@@ -43,7 +43,7 @@ export const withChangeOptions = (command: Command): Command =>
     .addOption(
       new Option(
         "--now",
-        "store the change at once, even if the MeshConfig stages changes",
+        "store the change at once, even if the MeshConfig stages changes; with --yes, skip the prediction too",
       ).conflicts("staged"),
     )
     .option(

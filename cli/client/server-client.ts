@@ -545,6 +545,8 @@ export interface ApplyOptions {
   /** See ApplyResponse.planId. */
   readonly planId?: string | undefined;
   readonly isDryRun?: boolean | undefined;
+  /** The dry run then waits for no agent. */
+  readonly skipsPrediction?: boolean | undefined;
   readonly isForced?: boolean | undefined;
   /** Absent: the MeshConfig decides. */
   readonly isStaged?: boolean | undefined;
@@ -557,6 +559,7 @@ function applyQuery(how: ApplyOptions): string {
   const { planId, isDryRun, isForced, isStaged, stageMs, isConfirmed } = how;
   const query = [
     ...(isDryRun ? ["dryRun=1"] : []),
+    ...(how.skipsPrediction ? ["predict=0"] : []),
     ...(isForced ? ["force=1"] : []),
     ...(isStaged === undefined ? [] : [`staged=${Number(isStaged)}`]),
     ...(stageMs ? [`stageMs=${stageMs}`] : []),

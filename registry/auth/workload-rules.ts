@@ -4,6 +4,7 @@
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { NETWORK } from "../../agent/api/networks.ts";
+import { APPLY_SET } from "../../agent/api/operator/apply-set.ts";
 import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { isUdpPort } from "../../agent/api/schema/port-protocol.ts";
@@ -20,6 +21,7 @@ const RESERVED = [
   ["labels", "networking.istio.io/tunnel", REACH],
   ["labels", TASK_LABEL, PROCESSES],
   ["annotations", LOCATIONS_ANNOTATION, PROCESSES],
+  ["annotations", APPLY_SET, "decides which prune deletes the Workload"],
 ] as const;
 /** Each endpoint carries its Workload's labels and ports to every agent, and agents compile the routes once for each port. */
 const LABEL_CHARS_MAX = 1_024;

@@ -116,7 +116,7 @@ export interface ApplyRequest extends DeletionRequest {
   readonly planId?: string | undefined;
   readonly isByWriter?: boolean;
   /** The roles of the operator for whom a dry run predicts its effect. Absent: it predicts nothing. */
-  readonly predictsFor?: readonly Role[];
+  readonly predictsFor?: readonly Role[] | undefined;
   /** Only then does the server fetch modules and start plug-ins. */
   readonly isByAdmin?: boolean;
   /** Absent: the request may cause any amount of work. */

@@ -95,9 +95,17 @@ const ownRecords = (hub: RecordSources["hub"], hosts: readonly string[]) =>
     ),
   );
 
-/** The records of those hosts that are connected here, as far as they fit into one response. */
+/**
+ * The records of those hosts that are connected here, as far as they fit into one response. An invalid
+ * record could grow beyond a response when it is serialized, and displace all later ones.
+ */
 export const callsShareOf = async (hub: RecordSources["hub"], hosts: readonly string[]) =>
-  fitting(await ownRecords(hub, hosts));
+  fitting(
+    (await ownRecords(hub, hosts)).map(({ host, record }) => ({
+      host,
+      record: parseCallRecord(record),
+    })),
+  );
 
 /** Returns the unvalidated records of at most HOSTS_PER_BATCH hosts, by host. */
 export async function fetchRecords(

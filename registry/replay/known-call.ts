@@ -67,6 +67,8 @@ export class KnownRequest implements RequestView {
   readonly isExact: boolean;
   /** The rules that may find a token in the request. */
   readonly tokenRules: readonly TokenRule[];
+  /** False if an id stands for any segment, even a word. */
+  protected readonly hasRealIds: boolean = true;
   readonly #firstId: number;
   #segments: readonly string[] | undefined;
 
@@ -129,7 +131,9 @@ export class KnownRequest implements RequestView {
       if (segment !== ANY_ID) return segment;
       const text = (first[i] ?? "") + (last[i - offset] ?? "");
       const isPartial = tail !== undefined && (i === first.length - 1 || i === offset);
-      return text !== "" && (isPartial || ignoresCase || isIdSegment(text)) ? text : segment;
+      return text !== "" && (isPartial || ignoresCase || !this.hasRealIds || isIdSegment(text))
+        ? text
+        : segment;
     });
     return closest.join("/");
   }

@@ -5,9 +5,10 @@ import type {
 } from "../../agent/api/telemetry/recorded-calls.ts";
 import { principalOf } from "../../agent/policy/authz/identity-parts.ts";
 import { ID_SEGMENT } from "../../agent/policy/match/path-template.ts";
+import { KnownRequest } from "./known-call.ts";
+import { type CalledPort, inputOf } from "./replay-access.ts";
+import type { ReplayInput } from "./rule-truth.ts";
 
-/** A method with more paths is allowed on every path. */
-const PATHS_MAX = 64;
 const ANY = "*";
 
 /** By port, then by method. ANY stands for a method or path that is not recorded. */
@@ -36,10 +37,41 @@ export class LeastRules {
   }
 }
 
+/** A rule's `{*}` matches any segment. */
+class RuleRequest extends KnownRequest {
+  protected override readonly hasRealIds = false;
+}
+
+/** All calls that the rule for this call allows. Attributes that the rule does not restrict are unknown. */
+export function allowedByRuleFor(
+  called: CalledPort,
+  { connection, request }: ReplayInput,
+): ReplayInput {
+  const { method, path } = request?.recorded ?? {};
+  const input = inputOf(
+    called,
+    {
+      ...connection,
+      source: listedAddress(connection),
+      destination: undefined,
+      serverName: undefined,
+    },
+    { method, path: method === undefined || path === ANY ? undefined : path },
+  );
+  return {
+    ...input,
+    request: input.request && new RuleRequest(input.request.recorded, input.request.tokenRules),
+  };
+}
+
 /** A gateway's external clients change, so their addresses are not listed. */
-function sourceOf({ side, caller, source }: ConnectionAttributes): object {
+const listedAddress = ({ side, caller, source }: ConnectionAttributes): string | undefined =>
+  side === "inbound" && caller === undefined && source ? source : undefined;
+
+function sourceOf(connection: ConnectionAttributes): object {
+  const [{ caller }, source] = [connection, listedAddress(connection)];
   if (caller !== undefined) return { principals: [principalOf(caller)] };
-  return { notPrincipals: [ANY], ...(side === "inbound" && source ? { ipBlocks: [source] } : {}) };
+  return { notPrincipals: [ANY], ...(source ? { ipBlocks: [source] } : {}) };
 }
 
 const operationsOf = (methods: ReadonlyMap<string, ReadonlySet<string>>): object[] =>
@@ -47,7 +79,7 @@ const operationsOf = (methods: ReadonlyMap<string, ReadonlySet<string>>): object
     ? [{}]
     : sorted(methods).map(([method, paths]) => ({
         methods: [method],
-        ...(paths.has(ANY) || paths.size > PATHS_MAX ? {} : { paths: [...paths].sort() }),
+        ...(paths.has(ANY) ? {} : { paths: [...paths].sort() }),
       }));
 
 const sorted = <K, V>(map: ReadonlyMap<K, V>): [K, V][] =>

@@ -1,5 +1,6 @@
 // Suggests the least ALLOW policies for the recorded calls, and finds the rules that no call used.
-// A call that the current policies deny never becomes part of a suggestion.
+// A call that the current policies deny never becomes part of a suggestion. ALLOW policies add up, so
+// a rule is suggested only if the current ones allow every call that it matches.
 import type { PolicySuggestion, UnusedRule } from "../../agent/api/operator/policy-suggestion.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -8,9 +9,9 @@ import { labelsMatch } from "../../agent/policy/match/labels.ts";
 import type { Candidate } from "../changes/compile-hosts.ts";
 import type { WorkloadFacts } from "../model/mesh-index.ts";
 import { and, some, type Truth } from "./known-call.ts";
-import { LeastRules } from "./least-rules.ts";
+import { allowedByRuleFor, LeastRules } from "./least-rules.ts";
 import { alwaysFails } from "./outcome.ts";
-import { afterExtAuthz, appliesTo, inputOf } from "./replay-access.ts";
+import { afterExtAuthz, appliesTo, type CalledPort, inputOf } from "./replay-access.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
 import { type ReplayInput, ruleTruth } from "./rule-truth.ts";
 
@@ -55,13 +56,14 @@ export async function suggestPolicies(
             connection,
             authorization.extAuthz ? afterExtAuthz(request) : request,
           );
-          const allowed = usage.match(authorization, input);
-          if (allowed === false || alwaysFails(host.access(connection, request))) return;
-          if (allowed === true) rules.add(connection, input.request?.recorded ?? {});
-          else
-            warnings.add(
-              `calls to ${connection.workload} that depend on ${allowed} are left out: keep the rules that allow them`,
-            );
+          usage.mark(authorization, input);
+          if (
+            allows(authorization, input) === false ||
+            alwaysFails(host.access(connection, request))
+          )
+            return;
+          const warning = addRule(rules, called, input);
+          if (warning !== undefined) warnings.add(warning);
         });
       }
     },
@@ -83,6 +85,32 @@ export async function suggestPolicies(
     overMs: run.overMs,
     warnings: [...run.gaps, ...warnings],
   };
+}
+
+/** Returns a warning if the call gets no rule, or one without a path. */
+function addRule(rules: LeastRules, called: CalledPort, call: ReplayInput): string | undefined {
+  const input = allowedByRuleFor(called, call);
+  const { connection, request } = input;
+  const allowed = allows(called.workload.authorization, input);
+  if (allowed !== true)
+    return `calls to ${connection.workload} that depend on ${allowed || "other attributes"} are left out: keep the rules that allow them`;
+  rules.add(connection, request?.recorded ?? {});
+  return request !== undefined && request.recorded.path === undefined
+    ? `a rule for ${connection.workload} allows every path, because the path or method of some calls is unknown`
+    : undefined;
+}
+
+function allows({ allow }: Authorization, input: ReplayInput): Truth {
+  const policies = allow.filter((one) => appliesTo(one, input) !== false);
+  return (
+    policies.length === 0 ||
+    some(policies, (one) =>
+      and(
+        appliesTo(one, input),
+        some(one.rules, (rule) => ruleTruth(rule, input, "allow")),
+      ),
+    )
+  );
 }
 
 function selectorProblem(
@@ -122,20 +150,13 @@ class RuleUsage {
           this.#rules.set(`${policy} ${rule}`, { policy, action, rule });
   }
 
-  /** Marks every rule that may match the call. Returns whether the ALLOW policies admit it. */
-  match(authorization: Authorization, input: ReplayInput): Truth {
-    const [allows = []] = ACTIONS.map((action) =>
-      authorization[action]
-        .filter((one) => appliesTo(one, input) !== false)
-        .map((one) =>
-          one.rules.map((rule, i) => {
-            const truth = and(appliesTo(one, input), ruleTruth(rule, input, action));
-            if (truth !== false) this.#used.add(`${one.policy} ${i}`);
-            return truth;
-          }),
-        ),
-    );
-    return allows.length === 0 || some(allows.flat(), (truth) => truth);
+  /** Marks every rule that may match the call. */
+  mark(authorization: Authorization, input: ReplayInput): void {
+    for (const action of ACTIONS)
+      for (const one of authorization[action].filter((it) => appliesTo(it, input) !== false))
+        one.rules.forEach((rule, i) => {
+          if (ruleTruth(rule, input, action) !== false) this.#used.add(`${one.policy} ${i}`);
+        });
   }
 
   get unused(): UnusedRule[] {

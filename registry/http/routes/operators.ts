@@ -207,7 +207,7 @@ async function applyAs(
     planId: c.req.query("planId"),
     prunedNamespaces: isByWriter ? writableNamespaces(roles) : undefined,
     isByAdmin: isAdmin(roles),
-    predictsFor: roles,
+    predictsFor: isDryRun && c.req.query("predict") === "0" ? undefined : roles,
     ignoresProviderHeaders: !isAdmin(roles),
   };
   const applied = await applyOrStage(request, staging.value, deps);
@@ -291,8 +291,13 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
       const more = c.req.query("status") === "1" ? await statusesFor(chosen, state, deps) : {};
       return c.json({ version, resources: visible, ...more } satisfies ListResponse);
     })
-    .delete("/v1/resources/:apiVersion/:kind/:namespace/:name", (c) =>
-      applyAs(c, deps, { documents: [], delete: [c.req.param()] }),
+    .delete(
+      "/v1/resources/:apiVersion/:kind/:namespace/:name",
+      bounded(OPERATOR_BODY_BYTES_MAX),
+      (c) =>
+        withWorkLimit(c, deps, (workLimit) =>
+          applyAs(c, deps, { documents: [], delete: [c.req.param()], workLimit }),
+        ),
     );
 }
 

@@ -13,6 +13,7 @@ import {
   input,
   openRepository,
 } from "../../../test/support/server/resource-repository.ts";
+import { callsShareOf } from "../host-records.ts";
 
 let repo: Awaited<ReturnType<typeof openRepository>>;
 const policy = (spec: object) => istio("security", "AuthorizationPolicy", spec);
@@ -141,4 +142,43 @@ test("a suggestion omits denied calls, lists unused rules, and refuses no record
   expect((await repo.admin("delete authorizationpolicy hello --dry-run")).err).toStartWith(
     "no recorded call changes",
   );
+});
+
+const operation = (operation: object) => ({ to: [{ operation }] });
+
+test.each([
+  ["the client's address", { from: [{ source: { ipBlocks: ["10.0.0.9"] } }] }],
+  ["the host", operation({ hosts: ["hello"] })],
+  ["an id in the path", operation({ notPaths: ["/users/admin"] })],
+  ["the header x-debug", { when: [{ key: "request.headers[x-debug]", notValues: ["1"] }] }],
+])("a suggestion does not lift a restriction on %s", async (attribute, rule) => {
+  await repo.mesh.apply([policy({ rules: [rule] })]);
+  atHello(getting(from("shop"), "/users/{id}"));
+  const { out, err } = await repo.admin("policy suggest hello");
+  expect(out).not.toContain("hello-recorded");
+  expect(err).toContain(`depend on ${attribute} are left out`);
+});
+
+test("a client cannot gain every path by calling many, or by `OPTIONS *`", async () => {
+  await repo.mesh.apply([policy({ rules: [operation({ notPaths: ["/admin*"] })] })]);
+  const paths = Array.from({ length: 70 }, (_, i) => `/p${i}/{id}`);
+  atHello(getting(from("shop"), ...paths, "*"));
+  const { policies } = JSON.parse((await repo.admin("policy suggest hello -o json")).out);
+  expect(policies[0].spec.rules[0].to[0].operation.paths).toHaveLength(70);
+});
+
+test("--now --yes skips the replay, except in a dry run", async () => {
+  const apply = (flags: string) => repo.admin(`apply -f - ${flags}`, input(denying("/BSD")));
+  expect((await apply("--now --yes --dry-run")).err).toContain("refuses shop");
+  expect(await apply("--now --yes")).toMatchObject({ exitCode: 0, err: "" });
+});
+
+test("a host's invalid record does not displace the others in a reply to another server", async () => {
+  // As `1e20`, these numbers fit into a session message.
+  const records: Record<string, unknown> = { bad: Array(200_000).fill(1e20), good: recordOf() };
+  const sessionOf = (host: string) => ({ callRecord: () => Promise.resolve(records[host]) });
+  expect(await callsShareOf({ sessionOf }, ["bad", "good"])).toEqual([
+    { host: "bad", record: undefined },
+    { host: "good", record: recordOf() },
+  ]);
 });
