@@ -65,7 +65,8 @@ export class StageReports {
     if (due !== undefined) wanted.unshift([due, { type: "stage", id, overMs: {}, edges: [] }]);
     return fitting(
       wanted.map(([host, report]) => {
-        const reason = this.#deps.hub.sessionOf(host)?.nack?.reasons[0];
+        const runs = this.#unitFor(host, id)?.phase !== "preparing";
+        const reason = runs ? this.#deps.hub.sessionOf(host)?.nack?.reasons[0] : undefined;
         // The text reaches operators' terminals and the audit log.
         const rejection = reason?.slice(0, REASON_CHARS_MAX).replaceAll(/[^ -~]/g, "?");
         return { ...report, host, rejection };
