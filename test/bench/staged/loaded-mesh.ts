@@ -16,6 +16,8 @@ export interface Trial extends Change {
   /** The requests that the apps saw harmed, and the time between the starts of the first and last. */
   readonly harmed: number;
   readonly harmMs: number;
+  /** Their distinct outcomes: a status, `failed` or `slow`. */
+  readonly symptoms: readonly string[];
   readonly output: string;
 }
 
@@ -86,21 +88,26 @@ export class LoadedMesh {
     else if (outcome === "committed")
       await this.#server.operate("POST", "/v1/apply", { documents: BASELINE });
     await this.#untilHealthy();
-    const times = this.#harmTimes().filter((ms) => ms >= startMs);
+    const harm = this.#readHarm().filter(({ atMs }) => atMs >= startMs);
+    const times = harm.map(({ atMs }) => atMs);
+    const symptoms = [...new Set(harm.map(({ symptom }) => symptom))];
     const harmMs = times.length === 0 ? 0 : Math.max(...times) - Math.min(...times);
-    return { ...change, outcome, tookMs, harmed: times.length, harmMs, output };
+    return { ...change, outcome, tookMs, harmed: times.length, harmMs, symptoms, output };
   }
 
-  #harmTimes(): number[] {
+  #readHarm(): { atMs: number; symptom: string }[] {
     const lines = readFileSync(this.#harmLog, "utf8").split("\n").slice(0, -1);
-    return lines.map((line) => Number.parseInt(line, 10));
+    return lines.map((line) => ({
+      atMs: Number.parseInt(line, 10),
+      symptom: line.split(" ")[3] ?? "",
+    }));
   }
 
   async #untilHealthy(): Promise<void> {
     const isHealthy = async (): Promise<boolean> => {
-      const before = this.#harmTimes().length;
+      const before = this.#readHarm().length;
       await setTimeout(HEALTHY_MS);
-      return this.#harmTimes().length === before;
+      return this.#readHarm().length === before;
     };
     await eventually("the harm ends", isHealthy, COMMAND_MAX_MS);
   }

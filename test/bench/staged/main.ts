@@ -39,9 +39,9 @@ const seconds = (ms = 0): string => `${(ms / 1_000).toFixed(1)} s`;
 const isWrong = ({ isBad, outcome }: Trial): boolean => isBad === (outcome === "committed");
 
 function printTrial(trial: Trial): void {
-  const { seed, isBad, kind, outcome, tookMs, harmed, harmMs, document, output } = trial;
+  const { seed, isBad, kind, outcome, tookMs, harmed, harmMs, symptoms, document, output } = trial;
   console.log(
-    `${seed} ${isBad ? "bad" : "good"} ${outcome} after ${seconds(tookMs)}, ${harmed} requests harmed in ${seconds(harmMs)}: ${kind}`,
+    `${seed} ${isBad ? "bad" : "good"} ${outcome} after ${seconds(tookMs)}, ${harmed} requests harmed in ${seconds(harmMs)} [${symptoms}]: ${kind}`,
   );
   if (isWrong(trial)) console.log(`WRONG: ${JSON.stringify(document.spec)}\n${output}`);
 }
