@@ -14,7 +14,7 @@ spec: { hosts: [new], serviceAccount: vault, process: { user: vault } }`;
 test("--yes grants an account that another host holds only if the operator names it", async () => {
   const client = {
     proposal: async () => ({
-      workloads: [{ account: "vault" }],
+      workloads: [{ account: "vault" }, { account: "other" }],
       separated: [],
       observed: [],
       yaml,
@@ -40,7 +40,7 @@ test("--yes grants an account that another host holds only if the operator names
       ignoresTraffic: false,
     });
   await expect(apply("valut")).rejects.toThrow("has no user or container valut");
-  await expect(apply()).rejects.toThrow("--yes does not grant accounts");
+  await expect(apply("other")).rejects.toThrow("--yes does not grant accounts");
   expect(errorLines).toEqual([
     "warning: new would get the account default/vault, which is used by host old",
   ]);

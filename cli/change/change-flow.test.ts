@@ -170,3 +170,14 @@ test("diff exits with 0 without changes, 1 with changes, and 2 for each failure"
   ])
     expect((await repo.admin(`diff -f ${rest}`, { stdin: "{" })).exitCode).toBe(2);
 });
+
+test("a set warns when it takes a stored resource, and prunes a kind without an API group", async () => {
+  const namespace = { apiVersion: "v1", kind: "Namespace", metadata: { name: "store" } };
+  await repo.mesh.apply([namespace]);
+  repo.write("hello.yaml", app("hello"), namespace);
+  expect(await repo.admin(`apply ${SET}`)).toMatchObject(ending(0, "already exists, and joins"));
+  expect(await repo.names()).toContain("store");
+  repo.write("hello.yaml", app("hello"));
+  expect(await repo.admin(`apply ${SET}`)).toMatchObject({ exitCode: 0 });
+  expect(await repo.names()).toEqual(["hello", "old", "readers"]);
+});
