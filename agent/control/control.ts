@@ -15,7 +15,6 @@ import type { TableView } from "../observe/metrics/prometheus.ts";
 import { startCompilerThread } from "../os/sys/thread.ts";
 import type { TrustBundle } from "../pki/trust-bundle.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { RedirectView, StepDeps } from "./adopt/step-run.ts";
 import { OwnAddresses } from "./client/own-addresses.ts";
 import { type ClientConfig, HttpsServerClient, type ServerClient } from "./client/server-client.ts";
 import { type ServerTlsOptions, serverTls } from "./client/server-tls.ts";
@@ -28,6 +27,7 @@ import { CertificateRenewer } from "./identity/certificate-renewer.ts";
 import { PkiCertificateMaker } from "./identity/csr.ts";
 import { GatewaySecrets } from "./identity/gateway-secrets.ts";
 import { DiskIdentityFiles } from "./identity/identity-files.ts";
+import type { RedirectView, StepDeps } from "./pending/step-run.ts";
 import { Announcements } from "./session/announcements.ts";
 import { EdgeReporter } from "./session/edge-reporter.ts";
 import type { QuotaAccess } from "./session/quota-client.ts";
@@ -164,10 +164,12 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     },
   };
   // Loaded when the server first sends a pending change.
-  const adoptSteps = new Lazy(async () => new (await import("./adopt/steps.ts")).Steps(stepDeps));
+  const pendingSteps = new Lazy(
+    async () => new (await import("./pending/steps.ts")).Steps(stepDeps),
+  );
   const steps: StepGate = {
-    evaluate: async (step) => (await adoptSteps.load()).evaluate(step),
-    update: (step) => adoptSteps.value?.update(step),
+    evaluate: async (step) => (await pendingSteps.load()).evaluate(step),
+    update: (step) => pendingSteps.value?.update(step),
   };
   const reportStorage = (): void => session.reportStorage();
   const applier: ConfigApplier = makeConfigApplier(
@@ -281,7 +283,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     trust,
     stop: async () => {
       isStopped = true;
-      adoptSteps.value?.stop();
+      pendingSteps.value?.stop();
       addresses.stop();
       reporter.stop();
       rollouts.stop();

@@ -4,7 +4,7 @@ import { HISTOGRAM_BOUNDS } from "../../../agent/api/session/edges.ts";
 import type { ChangeScope } from "../../../agent/api/staging/stage-report.ts";
 import { STAGES } from "../../../agent/api/staging/staged-change.ts";
 import { SeededRandom } from "../../../agent/base/clock.ts";
-import { StageTraffic } from "../../../agent/control/adopt/stage-traffic.ts";
+import { StageTraffic } from "../../../agent/control/pending/stage-traffic.ts";
 import type { GrownSeries } from "../../../agent/observe/metrics/series-growth.ts";
 import type { StageChecks } from "../../store/store.ts";
 import { chooseHosts } from "./canaries.ts";
