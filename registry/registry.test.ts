@@ -41,7 +41,7 @@ const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-registry-"));
 let registry: Registry;
 let operatorToken: string;
 
-const DRAFTS = ["operator-token.1.draft", "ca/root.pem.1.draft"].map((name) =>
+const DRAFTS = ["operator-token.1.draft", "ca/root-private.pem.1.draft"].map((name) =>
   join(stateDir, name),
 );
 
@@ -111,7 +111,7 @@ const workload = (name: string, host: string) => ({
 });
 
 test("keys and secrets in the state directory are readable only by its owner", () => {
-  for (const path of ["operator-token", "ca/root.pem", "ca/intermediate.pem"]) {
+  for (const path of ["operator-token", "ca/root-private.pem", "ca/intermediate.pem"]) {
     expect(statSync(join(stateDir, path)).mode & 0o777).toBe(0o600);
   }
   expect(statSync(stateDir).mode & 0o777).toBe(0o700);

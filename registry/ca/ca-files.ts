@@ -25,7 +25,8 @@ export interface Ca {
   readonly intermediate: Intermediate;
 }
 
-const ROOT = "ca/root.pem";
+/** Operators hand out files named root.pem, and this one can contain the key. */
+const ROOT = "ca/root-private.pem";
 const INTERMEDIATE = "ca/intermediate.pem";
 const CSR_KEY = "ca/csr-key.pem";
 const TRUST_DOMAIN = "ca/trust-domain";

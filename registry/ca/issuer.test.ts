@@ -85,7 +85,7 @@ test("the CA survives a restart, its files are private, and no temporary file is
   expect(again.caSha256).toBe(first.caSha256);
   expect(first.caSha256).toMatch(/^[0-9a-f]{64}$/);
   const files = readdirSync(join(stateDir, "ca")).sort();
-  expect(files).toEqual(["intermediate.pem", "root.pem", "trust-domain"]);
+  expect(files).toEqual(["intermediate.pem", "root-private.pem", "trust-domain"]);
   for (const file of files) {
     expect(statSync(join(stateDir, "ca", file)).mode & 0o777).toBe(0o600);
   }
@@ -114,14 +114,14 @@ test("the intermediate is replaced at half its lifetime, and new certificates ve
 
 test("a missing root is not replaced by a new one", async () => {
   await open();
-  rmSync(join(stateDir, "ca/root.pem"));
-  await expect(open()).rejects.toThrow("ca/root.pem is missing");
+  rmSync(join(stateDir, "ca/root-private.pem"));
+  await expect(open()).rejects.toThrow("ca/root-private.pem is missing");
 });
 
 test("a lost CA directory is not replaced by a new CA, until the operator removes its hash", async () => {
   writeFileSync(join(stateDir, "ca-sha256"), (await open()).caSha256);
   rmSync(join(stateDir, "ca"), { recursive: true });
-  await expect(open()).rejects.toThrow("ca/root.pem is missing");
+  await expect(open()).rejects.toThrow("ca/root-private.pem is missing");
   rmSync(join(stateDir, "ca-sha256"));
   await open();
 });

@@ -136,7 +136,7 @@ export class Issuer {
     if (root === undefined) {
       if (files.hasHadRoot)
         throw new Error(
-          "ca/root.pem is missing in the state directory, and no host would trust a new root: restore ca/ from your backup. To create a new CA instead, remove ca/ and ca-sha256, and join all hosts again",
+          "ca/root-private.pem is missing in the state directory, and no host would trust a new root: restore ca/ from your backup. To create a new CA instead, remove ca/ and ca-sha256, and join all hosts again",
         );
       if (files.readCsrKey() !== undefined)
         throw new Error(
@@ -163,7 +163,7 @@ export class Issuer {
     return [this.rootPem, ...(this.#next === undefined ? [] : [this.#next.rootPem])];
   }
 
-  /** The current root, as in ca/root.pem. */
+  /** The current root, as in ca/root-private.pem. */
   get rootPem(): string {
     return this.#chain.rootPem;
   }
@@ -286,7 +286,9 @@ export class Issuer {
     const [{ trustDomain, rootPem, certificates }, nowMs] = [this.#chain, this.#nowMs()];
     const root = this.#files.readRoot();
     if (root?.certificatePem !== rootPem)
-      throw new Error("ca/root.pem is missing or has another root: restore it from your backup");
+      throw new Error(
+        "ca/root-private.pem is missing or has another root: restore it from your backup",
+      );
     this.#hasRootKey = root.keyPem !== undefined;
     const stored = await loadIntermediate(this.#files, root, trustDomain, nowMs);
     if ([stored.certificatePem, ...(stored.issuers ?? [])].join() === certificates.join()) {

@@ -36,7 +36,7 @@ beforeAll(async () => {
     });
     child.on("exit", (code) => reject(new Error(`ended with ${code} before it served`)));
   });
-  const [root = ""] = readFileSync(join(stateDir, "ca/root.pem"), "utf8").split(
+  const [root = ""] = readFileSync(join(stateDir, "ca/root-private.pem"), "utf8").split(
     "-----BEGIN PRIVATE",
   );
   server = { url, trustBundle: [root] };

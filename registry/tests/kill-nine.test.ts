@@ -37,7 +37,7 @@ function start(stateDir: string): Promise<ServerAddress> {
     started.stdout.on("data", (chunk: Buffer) => {
       const url = /config server {3}(\S+)/.exec(chunk.toString())?.[1];
       if (url === undefined) return;
-      const root = readFileSync(join(stateDir, "ca/root.pem"), "utf8");
+      const root = readFileSync(join(stateDir, "ca/root-private.pem"), "utf8");
       resolve({ url, trustBundle: [root.slice(0, root.indexOf("-----BEGIN PRIVATE"))] });
     });
     started.on("exit", (code) => reject(new Error(`ended with ${code} before it served`)));

@@ -94,7 +94,9 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
     const args = [write("import.yml", JSON.stringify([play])), ...variables];
     for (const changes of [1, 0])
       expect(changesOf(await ansible.play("localhost,", ...args))).toEqual([changes]);
-    expect(readFileSync(`${state}/ca/root.pem`)).toEqual(readFileSync(`${root}/ca-cert.pem`));
+    expect(readFileSync(`${state}/ca/root-private.pem`)).toEqual(
+      readFileSync(`${root}/ca-cert.pem`),
+    );
   });
 
   describe("mesh_server_resources", () => {

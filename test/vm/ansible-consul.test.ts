@@ -106,7 +106,7 @@ describe.skipIf(!isHere).each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => 
       "access-log errors\ndrain-seconds 5",
     );
     const logs = [stdout, stderr, await a.sh("journalctl"), await b.sh("journalctl")].join();
-    const caInBase64 = await a.sh("base64 -w0 /var/lib/ironmesh/server/ca/root.pem");
+    const caInBase64 = await a.sh("base64 -w0 /var/lib/ironmesh/server/ca/root-private.pem");
     expect([TOKEN, "PRIVATE KEY", caInBase64].filter((secret) => logs.includes(secret))).toEqual(
       [],
     );

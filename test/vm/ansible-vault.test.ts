@@ -42,7 +42,9 @@ test.skipIf(!isHere)("the role sets up AppRole, then a token, and logs neither",
     };
     writeFileSync(inventory, JSON.stringify({ mesh_server: { hosts: { a: variables } } }));
     const { stdout } = await ansible.play(inventory, "ironmesh.mesh.site", "--diff", "-v");
-    expect(await server.sh("cat /var/lib/ironmesh/server/ca/root.pem")).toBe(rootPem.trim());
+    expect(await server.sh("cat /var/lib/ironmesh/server/ca/root-private.pem")).toBe(
+      rootPem.trim(),
+    );
     const status = await server.sh(
       "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl status 2>&1",
     );

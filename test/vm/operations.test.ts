@@ -217,7 +217,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
 
   test("root-rotation and mesh-secret: planned, and after a compromise", async () => {
     await runCode(c, "root-rotation", "--pause >");
-    expect(await b.sh(`cat ${STATE}/ca/root.pem`)).toStartWith(
+    expect(await b.sh(`cat ${STATE}/ca/root-private.pem`)).toStartWith(
       await c.sh("cat /root/new-root.pem"),
     );
     await expectTraffic();
@@ -249,7 +249,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
       await c.sh(`printf 'vault-address ${vault.url}\nvault-token-file ${file}\n' >>${CONFIG}`);
       await c.sh(`chown ironmesh-server ${file}; systemctl restart ironmesh-server`);
       await runCode(c, "vault", "rotate --vault");
-      expect(await c.sh(`cat ${STATE}/ca/root.pem`)).toBe(root.trim());
+      expect(await c.sh(`cat ${STATE}/ca/root-private.pem`)).toBe(root.trim());
       await expectTraffic();
     } finally {
       await vault.stop();

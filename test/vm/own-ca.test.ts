@@ -54,7 +54,9 @@ test.skipIf(!isHere)("a server starts with an imported CA, and renews it by a CS
   renameSync(opensslCa(home, issuer, { csr: await c.sh("cat /root/ca.csr") }), `${home}/next`);
   await c.sh("meshctl ca import /root/next");
   await expectReloadAndJoin(c);
-  expect(await c.sh(`cat ${CA}/root.pem`)).toBe(await c.sh("cat /root/cacerts/root-cert.pem"));
+  expect(await c.sh(`cat ${CA}/root-private.pem`)).toBe(
+    await c.sh("cat /root/cacerts/root-cert.pem"),
+  );
 });
 
 test.skipIf(!isHere)("a server renews its intermediate with an offline root key", async () => {

@@ -246,7 +246,7 @@ test("an offline root key stays offline, and a signed CSR becomes the new CA", a
   expect((await rotate("--root-key-out", old)).err).toContain("choose a new file");
   expect(await rotate("--root-key-out", next)).toMatchObject(OK);
   await untilStored();
-  expect(mesh.read("server/ca/root.pem")).not.toContain("PRIVATE");
+  expect(mesh.read("server/ca/root-private.pem")).not.toContain("PRIVATE");
   expect((await mesh.run("audit")).out).toContain("remove the root key from the store");
   expect(await mesh.ca("renew", "--root-key", next)).toMatchObject(OK);
 

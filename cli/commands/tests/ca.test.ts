@@ -149,11 +149,11 @@ test("the root key stays on the server unless a file outside the state holds it"
   for (const file of [
     join(root, "ca-key.pem"),
     "/dev/null",
-    `${state}/ca/root.pem`,
+    `${state}/ca/root-private.pem`,
     `${state}-no/key`,
   ])
     expect((await ca("move-root-key", file)).exitCode).toBe(1);
-  expect(read(state, "ca/root.pem")).toContain("PRIVATE KEY");
+  expect(read(state, "ca/root-private.pem")).toContain("PRIVATE KEY");
 });
 
 test("with an offline root key, the server warns 90 days ahead until `ca renew` runs", async () => {
@@ -169,15 +169,15 @@ test("with an offline root key, the server warns 90 days ahead until `ca renew` 
   expect(await ca("renew", "--root-key", file)).toMatchObject(INSTALLED);
   expect([await issuer.renew(), warnings()]).toEqual([true, undefined]);
   await issueVerified(issuer);
-  expect(read(state, "ca/root.pem")).not.toContain("PRIVATE KEY");
+  expect(read(state, "ca/root-private.pem")).not.toContain("PRIVATE KEY");
 });
 
 test("the root key is not moved onto itself when ca/ is on other storage", async () => {
   await open();
   renameSync(`${state}/ca`, `${state}-ca`);
   symlinkSync(`${state}-ca`, `${state}/ca`);
-  await ca("move-root-key", `${state}-ca/root.pem`);
-  expect(read(state, "ca/root.pem")).toContain("PRIVATE KEY");
+  await ca("move-root-key", `${state}-ca/root-private.pem`);
+  expect(read(state, "ca/root-private.pem")).toContain("PRIVATE KEY");
 });
 
 test("an import keeps a root that a server has created meanwhile", async () => {
@@ -187,7 +187,7 @@ test("an import keeps a root that a server has created meanwhile", async () => {
   const importing = (await openCa({ stateDir: state })).import(cacerts);
   renameSync(`${state}-started`, state);
   await expect(importing).rejects.toThrow("changed during the import");
-  expect(read(state, "ca/root.pem")).toContain("PRIVATE KEY");
+  expect(read(state, "ca/root-private.pem")).toContain("PRIVATE KEY");
 });
 
 test.each([

@@ -64,7 +64,7 @@ beforeAll(async () => {
   );
   await startSecondServer(mesh);
   const { certificatePem, keyPem } = await testServerPem([ADDRESS.c]);
-  const root = readFileSync(`${mesh.stateOf("server")}/ca/root.pem`, "utf8");
+  const root = readFileSync(`${mesh.stateOf("server")}/ca/root-private.pem`, "utf8");
   writeFileSync(`${directory}/mesh-ca`, root.slice(0, root.indexOf("-----BEGIN PRIVATE")));
   writeFileSync(`${directory}/cert`, certificatePem);
   writeFileSync(`${directory}/key`, keyPem);

@@ -277,7 +277,7 @@ describe.skipIf(!can)("on Consul", () => {
     await startSecondServer(mesh);
     await eventually(
       "it stores the CA",
-      () => read("server-2", "ca/root.pem") === read("server", "ca/root.pem"),
+      () => read("server-2", "ca/root-private.pem") === read("server", "ca/root-private.pem"),
       20_000,
     );
     await eventually(

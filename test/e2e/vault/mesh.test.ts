@@ -126,7 +126,7 @@ describe.skipIf(!can)("a mesh with Vault", () => {
       expect(await mesh.hosts.run("c", command, as, 120_000)).toMatchObject({ code: 0 });
       expect(await warnings()).toEqual([false, false, false]);
     });
-    expect(readFileSync(`${mesh.stateOf("server")}/ca/root.pem`, "utf8")).toBe(rootPem);
+    expect(readFileSync(`${mesh.stateOf("server")}/ca/root-private.pem`, "utf8")).toBe(rootPem);
     expect(new X509Certificate(intermediate()).issuer).toBe(new X509Certificate(rootPem).subject);
   });
 

@@ -2,7 +2,7 @@
 # Servers on one Consul must share one CA, and Consul does not store its keys. This file runs on a server that has no CA yet.
 - name: Find the servers that have the CA
   ansible.builtin.stat:
-    path: "{{ mesh_server_state }}/ca/root.pem"
+    path: "{{ mesh_server_state }}/ca/root-private.pem"
     get_checksum: false
   delegate_to: "{{ item }}"
   loop: "{{ mesh_server_others }}"

@@ -1,13 +1,13 @@
 ---
 # Copies the CA from mesh_server_ca_source to this server, through the control node.
-# root.pem is last: the next run repeats an interrupted copy, because that file is missing.
+# root-private.pem is last: the next run repeats an interrupted copy, because that file is missing.
 - name: Read the CA
   ansible.builtin.slurp:
     src: "{{ item }}"
   delegate_to: "{{ mesh_server_ca_source }}"
   loop: >-
     {{
-      ['trust-domain', 'mesh-secret', 'intermediate.pem', 'root.pem']
+      ['trust-domain', 'mesh-secret', 'intermediate.pem', 'root-private.pem']
       | map('regex_replace', '^', mesh_server_state ~ '/ca/') | list
     }}
   register: mesh_server_shared

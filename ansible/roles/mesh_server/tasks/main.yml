@@ -132,7 +132,7 @@
 
 - name: Check whether this server has the CA
   ansible.builtin.stat:
-    path: "{{ mesh_server_state }}/ca/root.pem"
+    path: "{{ mesh_server_state }}/ca/root-private.pem"
     get_checksum: false
   register: mesh_server_ca
   when: mesh_server_others | length > 0
