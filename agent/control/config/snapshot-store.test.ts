@@ -8,7 +8,6 @@ import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import type { LogFields } from "../../base/log.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { writeDurably } from "../../io/atomic-file.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { type CompiledSources, DiskSnapshotStore, type Sources } from "./snapshot-store.ts";
 

@@ -24,7 +24,7 @@ import { isUsable } from "../../auth/operator-access.ts";
 import { writerCheck } from "../../auth/writer-rules.ts";
 import { caWarningsOf } from "../../ca/ca-expiry.ts";
 import { DOCUMENTS_PER_APPLY_MAX } from "../../changes/check-documents.ts";
-import type { ApplyRequest, Refusal } from "../../changes/mesh.ts";
+import type { ApplyRequest, Refusal } from "../../changes/plan/change.ts";
 import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
 import { WORK_MAX, WorkLimit } from "../../changes/work-limit.ts";
 import { applyOrStage, type StagedApplyDeps } from "../../controllers/staging/staged-apply.ts";

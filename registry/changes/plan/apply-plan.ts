@@ -1,0 +1,123 @@
+// Computes the rows that an apply, a deletion or an undo writes, and checks the author's role.
+import type { AppliedResource } from "../../../agent/api/operator/operator-api.ts";
+import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
+import { editLines } from "../../model/edit-lines.ts";
+import { editsOf, refusedEdits, storedAs } from "../../model/edits.ts";
+import { withStatuses } from "../../model/rollout-steps.ts";
+import { asSentToAgents } from "../../model/selected-hosts.ts";
+import type { MeshState } from "../../store/store.ts";
+import { keyOf } from "../../store/store.ts";
+import { withCreationTimes } from "../creation-times.ts";
+import { deletedWithPending } from "../pending/other-changes.ts";
+import { planDeletions } from "../review/deletions.ts";
+import { type RecordedChange, undoStatus } from "../undo-log.ts";
+import { versionSkewProblems } from "../version-skew.ts";
+import { TOO_MUCH_WORK } from "../work-limit.ts";
+import type { ApplyRequest, Computed, Refusal, Versions } from "./change.ts";
+
+export interface ApplyInput {
+  /** The request's documents after parsing, and their warnings. */
+  readonly documents: readonly ResourceDocument[];
+  readonly problems: readonly Problem[];
+  /** The capabilities of all connected agents. */
+  readonly agents: Parameters<typeof versionSkewProblems>[1];
+  /** Wall clock. */
+  readonly nowMs: number;
+  onPlanned(versions: Versions): void;
+}
+
+/** Mesh calls it again if another server commits first. */
+export function planApply(
+  state: MeshState,
+  request: ApplyRequest,
+  { documents, problems, agents, nowMs, onPlanned }: ApplyInput,
+): Result<Computed, Refusal> {
+  const undo = undoPlan(request.undoes, state);
+  if (!undo.ok) return undo;
+  const deletions = planDeletions(request, documents, state);
+  if (!deletions.ok) return deletions;
+  const { earlier, lines } = undo.value;
+  const { members, warnings } = deletions.value;
+  const deleted = [...undo.value.deleted, ...deletions.value.deleted];
+  const before = storedAs(state.resources, documents.map(keyOf));
+  // A restored resource retains its creation time, which decides between conflicting rules.
+  const aged = withCreationTimes(members, new Map([...earlier, ...before]), nowMs);
+  const dated = withStatuses(aged, before, nowMs);
+  const results: AppliedResource[] = dated.map((document) => ({
+    ref: refOf(document),
+    change: changeOf(before.get(refOf(document)), document),
+  }));
+  for (const one of deleted) results.push({ ref: refOf(one), change: "deleted" });
+  const put = dated.filter((_, i) => results[i]?.change !== "unchanged");
+  if (request.workLimit?.admits(put) === false)
+    return err({ code: "invalid_resource", problems: [TOO_MUCH_WORK] });
+  const remove = deleted.map(keyOf);
+  const edits = editsOf(state, put, remove);
+  const refused = refusedEdits(request.check, edits, state);
+  const skewProblems = versionSkewProblems(
+    put.map(asSentToAgents),
+    agents,
+    request.isForced === true,
+  );
+  const refusal = refusalOf(request, refused, skewProblems);
+  if (refusal !== undefined) return err(refusal);
+  const actions = [...lines, ...editLines(edits)];
+  const titles = documents.map(titleOf);
+  const change = { put, remove, putHosts: [], actions };
+  const warned = refused.map((one): Problem => ({ ...one, severity: "warning" }));
+  const all = [...problems, ...warnings, ...warned, ...skewProblems];
+  return ok({
+    change,
+    results,
+    titles,
+    onPlanned,
+    problems: all,
+    applied: [...documents, ...deletedWithPending(request, documents, state)],
+    check: roleCheckOf(request),
+    stage: request.stage,
+    review: { ...request, edits },
+    isByWriter: request.isByWriter === true,
+    workLimit: request.workLimit,
+  });
+}
+
+/** Undefined: the check would cause only warnings. */
+const roleCheckOf = ({ check, isDryRun, isForced }: ApplyRequest) =>
+  isDryRun || isForced ? undefined : check;
+
+function refusalOf(
+  { isDryRun, undoes, isForced }: ApplyRequest,
+  refused: readonly Problem[],
+  skewProblems: readonly Problem[],
+): Refusal | undefined {
+  // Warnings may quote the earlier resources of an undo, so its dry run requires the role too.
+  // Forcing overrides both checks, so a refusal lists the findings of both.
+  if (refused.length > 0 && !isForced && (!isDryRun || undoes))
+    return { code: "forbidden", problems: [...refused, ...skewProblems] };
+  const isSkewed = skewProblems.some(({ severity }) => severity === "error");
+  return isSkewed ? { code: "agents_cannot_run", problems: skewProblems } : undefined;
+}
+
+/**
+ * The additions of an undo to an apply: the earlier resources by refOf(), the resources to delete,
+ * and an audit line.
+ */
+function undoPlan(undone: RecordedChange | undefined, state: MeshState) {
+  const { pending = [], conflicts = [] } = undone ? undoStatus(undone.edits, state) : {};
+  if (conflicts.length > 0) return err<Refusal>({ code: "changed_since", problems: conflicts });
+  return ok({
+    earlier: pending.flatMap(({ before }) => (before ? [[refOf(before), before] as const] : [])),
+    deleted: pending.flatMap(({ before, subject }) => (before ? [] : [subject])),
+    lines: pending.length === 0 ? [] : [`undo version ${undone?.version}`],
+  });
+}
+
+function changeOf(
+  before: ResourceDocument | undefined,
+  now: ResourceDocument,
+): "created" | "configured" | "unchanged" {
+  if (before === undefined) return "created";
+  return canonicalJson(before) === canonicalJson(now) ? "unchanged" : "configured";
+}

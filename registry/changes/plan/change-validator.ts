@@ -1,0 +1,206 @@
+// Validates a computed change before its commit: builds the resulting configuration, compiles it as
+// agents would, and runs the PolicyTests. It writes nothing.
+import { UNITS_MAX } from "../../../agent/api/session/deltas.ts";
+import type { MeshSettings } from "../../../agent/api/session/session.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
+import { editsOf } from "../../model/edits.ts";
+import { conflictWith } from "../../model/pending/pending-change.ts";
+import { selectionProblems } from "../../model/selected-hosts.ts";
+import { auditClassOf } from "../../store/audit-classes.ts";
+import { revocationKey } from "../../store/revocation/ended-identities.ts";
+import { withRows } from "../../store/sorted-rows.ts";
+import type { MeshState, StoredResource } from "../../store/store.ts";
+import { keyOf, keyText } from "../../store/store.ts";
+import type { Candidates } from "../candidates.ts";
+import type { Candidate } from "../compile-hosts.ts";
+import { afterDiscovered } from "../discovered-change.ts";
+import { DryCompiler } from "../dry-compile.ts";
+import { lint } from "../lint.ts";
+import {
+  needsPending,
+  pendingBeside,
+  refusedWithPending,
+  undoIn,
+  withUndo,
+} from "../pending/other-changes.ts";
+import { withNameAdvice } from "../review/name-advice.ts";
+import { reviewChange } from "../review/review.ts";
+import { unknownAccounts } from "../review/unknown-accounts.ts";
+import { withRevocations } from "../revocation-changes.ts";
+import { NOT_UNDOABLE, type Sealing, sealEdits } from "../undo-log.ts";
+import type { Author, Change, Computed, Refusal, Stage } from "./change.ts";
+
+export interface ValidatorDeps {
+  readonly clock: Clock;
+  /** Absent: changes cannot be undone. */
+  readonly cipher?: Sealing;
+  /** See RevocationContext. */
+  readonly returnGraceMs?: number;
+}
+
+export class ChangeValidator {
+  readonly #settings: MeshSettings;
+  readonly #deps: ValidatorDeps;
+  readonly #candidates: Candidates;
+  readonly #dryCompiler = new DryCompiler();
+
+  constructor(
+    config: { readonly settings: MeshSettings },
+    deps: ValidatorDeps & { readonly candidates: Candidates },
+  ) {
+    this.#settings = config.settings;
+    this.#deps = deps;
+    this.#candidates = deps.candidates;
+  }
+
+  /** The result's change may also undo the pending one: see ../pending/other-changes.ts. */
+  async validate(state: MeshState, computed: Computed, by: Author) {
+    const { change, applied, stage } = computed;
+    if (stage !== undefined) return this.#validateStaged(state, computed, by, stage);
+    const pending = pendingBeside(state, change);
+    if (pending === undefined) return this.#validateOne(state, computed, by);
+    const withoutPending = (what: string) => {
+      const note = `${by.user} ${what} meanwhile`;
+      return this.#validateOne(
+        state,
+        withUndo(computed, pending, note, this.#deps.clock.wallMs()),
+        by,
+      );
+    };
+    // A writer may undo another operator's change only by an edit that its role allows.
+    const mayUndo = by.isByWriter !== true || pending.record.by === by.user;
+    const edited = conflictWith(pending, state, change, mayUndo ? applied : []);
+    if (edited !== undefined) return withoutPending(`changed ${edited}`);
+    const refused = refusedWithPending(state, pending, computed);
+    const beside =
+      refused.length > 0
+        ? err<Refusal>({ code: "forbidden", problems: refused })
+        : await this.#validateOne(state, computed, by);
+    if (beside.ok ? change.put.length + change.remove.length === 0 : !mayUndo) return beside;
+    const alone = await withoutPending("made a conflicting change");
+    if (!beside.ok) return alone.ok ? alone : beside;
+    return alone.ok
+      ? beside
+      : err({ ...alone.error, problems: [needsPending(pending), ...alone.error.problems] });
+  }
+
+  /** Checks the change as if it were stored now, then replaces it by the start of its stages. */
+  async #validateStaged(state: MeshState, computed: Computed, by: Author, stage: Stage) {
+    const whole = await this.#validateOne(state, computed, by);
+    if (!whole.ok || computed.change.actions.length === 0) return whole;
+    const current = this.#candidates.ofStored(state);
+    if (!current.ok) return err<Refusal>({ code: "invalid_resource", problems: current.error });
+    const versions = {
+      before: current.value,
+      after: whole.value.candidate,
+    };
+    const start = stage(state, computed.change, versions);
+    if (!start.ok) return start;
+    const candidate = this.#candidates.make(stateAfter(state, start.value));
+    if (!candidate.ok) return err<Refusal>({ code: "invalid_resource", problems: candidate.error });
+    return ok({ ...whole.value, change: start.value, candidate: candidate.value });
+  }
+
+  /** Runs all checks of a change: its plan and the review. */
+  async #validateOne(state: MeshState, given: Computed, by: Author) {
+    const computed = this.#withRevocations(state, given, by);
+    const planned = await this.#plan(state, computed);
+    if (!planned.ok) return planned;
+    const pending = pendingBeside(state, computed.change);
+    const reviewed = await reviewChange(state, computed.review, this.#settings, pending);
+    if (!reviewed.ok) return reviewed;
+    const warnings = [...planned.value.warnings, ...reviewed.value.warnings];
+    const { change, review } = computed;
+    const deletes = review?.isDryRun && change.remove.length > 0 && this.#deps.cipher;
+    if (deletes && this.sealedEdits(state, change, 0) === undefined) warnings.push(NOT_UNDOABLE);
+    return ok({ ...planned.value, change, review: { ...reviewed.value, warnings } });
+  }
+
+  #withRevocations(state: MeshState, computed: Computed, { user }: Author): Computed {
+    const { clock, returnGraceMs } = this.#deps;
+    const isRoutine = auditClassOf({ user, actions: computed.change.actions }) === "scaling";
+    const context = { atMs: clock.wallMs(), returnGraceMs, isRoutine };
+    return { ...computed, change: withRevocations(state, computed.change, context) };
+  }
+
+  /** The record for `meshctl undo`. Undefined: the change cannot be undone. */
+  sealedEdits(state: MeshState, { put, remove }: Change, atMs: number): string | undefined {
+    const { cipher } = this.#deps;
+    if (cipher === undefined || put.length + remove.length === 0) return undefined;
+    return sealEdits(editsOf(state, put, remove), { version: state.version + 1, atMs }, cipher);
+  }
+
+  /** Builds and validates the candidate for a change, or returns the reason to reject it. */
+  async #plan(
+    state: MeshState,
+    { change, titles, onPlanned, problems, isByWriter = false, workLimit }: Computed,
+  ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
+    const isEmpty = change.actions.length === 0;
+    const current = this.#candidates.ofStored(state);
+    const stored = isEmpty ? state : stateAfter(state, change);
+    const made = isEmpty ? current : this.#candidates.make(stored);
+    if (!made.ok) return err({ code: "invalid_resource", problems: made.error });
+    const { value: candidate } = made;
+    if (!isEmpty && current.ok) onPlanned?.({ before: current.value, after: candidate });
+    // An undo brings back the errors that the pending change repaired. They must not block it.
+    const undo = undoIn(state, change);
+    const base = undo ? this.#candidates.make(stateAfter(state, undo)) : current;
+    const verdict = isEmpty
+      ? { problems: [], adopt() {} }
+      : await this.#dryCompiler.validate({
+          current: base.ok ? base.value : undefined,
+          candidate,
+          put: change.put,
+          removed: editsOf(state, [], change.remove).map(({ subject }) => subject),
+          isByWriter,
+          workLimit,
+        });
+    const broken = [
+      ...selectionProblems(stored, titles, change.put),
+      ...withNameAdvice(verdict.problems, change.put, candidate),
+    ];
+    const { unitCount } = candidate.publication;
+    if (unitCount > UNITS_MAX && !isEmpty) {
+      const reason = `the mesh would have more than ${UNITS_MAX} resources, services and endpoint lists`;
+      broken.push({ path: "", reason, severity: "error" });
+    }
+    if (broken.some(({ severity }) => severity === "error")) {
+      return err({ code: "invalid_resource", problems: [...problems, ...broken] });
+    }
+    const warnings = [
+      ...problems,
+      ...lint(titles, candidate),
+      ...unknownAccounts(change.put, candidate),
+      ...broken,
+    ];
+    return ok({ candidate, warnings, adopt: verdict.adopt });
+  }
+}
+
+/** The state as it will be once the change is committed. */
+function stateAfter(state: MeshState, change: Change): MeshState {
+  const version = state.version + 1;
+  const put = change.put.map((document) => ({ document, revision: version }));
+  const keyOfRow = ({ document }: StoredResource): string => keyText(keyOf(document));
+  // In the store's order, so that a version is the same before and after a restart.
+  return {
+    ...state,
+    version,
+    resources: withRows(state.resources, keyOfRow, put, change.remove.map(keyText)),
+    hosts: withRows(state.hosts, ({ name }) => name, change.putHosts, change.removeHosts),
+    revocations: withRows(
+      state.revocations ?? [],
+      revocationKey,
+      change.putRevocations ?? [],
+      change.removeRevocations,
+    ),
+    staged: withRows(
+      state.staged ?? [],
+      ({ id }) => id,
+      change.putStaged ?? [],
+      change.removeStaged,
+    ),
+    ...afterDiscovered(state, change),
+  };
+}
