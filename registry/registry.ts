@@ -296,16 +296,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     );
     await mesh.open();
     rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
-    const pending = new PendingChanges({ ...deps, hub, mesh });
     const userSessions = new SessionStore({ store, cipher, clock, changeAccess });
-    const stages: StageController = new StageController({
-      ...deps,
-      pending,
-      hub,
-      others,
-      store,
-      userSessions,
-    });
+    const pending = new PendingChanges({ ...deps, hub, mesh, store, userSessions });
+    const stages: StageController = new StageController({ ...deps, pending, hub, others, store });
     const steps = new AdoptController({ hub, meshSessions, mesh, store, clock, pending });
     const adoption = { steps, observations: new Observations(config.stateDir) };
     const revocations = new RevocationController(await store.state(), {

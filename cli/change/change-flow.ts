@@ -11,7 +11,7 @@ import { printProblems } from "../commands/resource-files.ts";
 import { clean, print, type Table } from "../output/output.ts";
 import { predictionLines } from "../output/prediction-text.ts";
 import type { ChangeOptions } from "./change-options.ts";
-import { followStages, inTurn, throwIfReverted } from "./staged-change.ts";
+import { followStages, inTurn, throwIfFailed } from "./staged-change.ts";
 
 const DEFAULT_WAIT_MS = 30_000;
 
@@ -34,9 +34,10 @@ export async function runChange(
   options: ChangeOptions,
 ): Promise<void> {
   const isForced = options.force === true;
+  const isStaged = options.now ? false : options.staged;
   // A prediction waits for agents, so a hostile host could delay an urgent change.
   const skipsPrediction = options.now && options.yes && !options.dryRun;
-  const plan = await dryRunChange(terminal, change, { isForced, skipsPrediction });
+  const plan = await dryRunChange(terminal, change, { isForced, isStaged, skipsPrediction });
   if (options.dryRun === true) {
     await print(terminal, options.output, plan, () => tableOf(plan, " (dry run)"));
     return printEffects(terminal, plan);
@@ -45,7 +46,7 @@ export async function runChange(
   const how: ApplyOptions = {
     isForced,
     planId: plan.planId,
-    isStaged: options.now ? false : options.staged,
+    isStaged,
     stageMs: options.stageDuration,
     // On a terminal, confirmChange() has asked about each predicted breakage.
     isConfirmed:
@@ -62,7 +63,7 @@ export async function runChange(
   );
   if (options.wait !== undefined)
     await awaitAgents(terminal, client, applied.version, options.wait);
-  throwIfReverted(staged);
+  throwIfFailed(staged);
 }
 
 /** Runs the change on the server without storing it, and prints its warnings. */

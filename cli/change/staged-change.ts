@@ -6,6 +6,7 @@ import { Refusal, type ServerClient } from "../client/server-client.ts";
 import { clean } from "../output/output.ts";
 
 const EXIT_REVERTED = 3;
+const EXIT_HARM_SUSPECTED = 4;
 const POLL_MS = 250;
 const TURN_POLL_MS = 1_000;
 const TURN_WAIT_MS = 300_000;
@@ -62,7 +63,13 @@ async function readChange(client: ServerClient, id: string): Promise<StagedView 
   }
 }
 
-export function throwIfReverted(view: StagedView | undefined): void {
+export function throwIfFailed(view: StagedView | undefined): void {
+  if (view?.isHarmSuspected === true)
+    throw new CommandFailure(
+      "the change is stored, but it may harm traffic",
+      `check the calls in the warning, and run \`meshctl undo ${view.version}\` if that effect is not intended`,
+      EXIT_HARM_SUSPECTED,
+    );
   if (view?.state !== "reverted") return;
   const hint = "correct the change, or apply it with --now if that effect is intended";
   throw new CommandFailure("the change was reverted, and nothing was stored", hint, EXIT_REVERTED);

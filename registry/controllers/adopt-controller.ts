@@ -75,7 +75,10 @@ export class AdoptController {
    * Validates the step as `apply` would, then requests its host to prepare. No resource changes
    * yet.
    */
-  async start(request: StepRequest, by: string): Promise<Result<StepView, StepRefusal>> {
+  async start(
+    request: StepRequest,
+    { by, credential }: Pick<StepRecord, "by" | "credential">,
+  ): Promise<Result<StepView, StepRefusal>> {
     const { mesh, hub, store, clock } = this.#deps;
     const { put: given, remove: names, ...checks } = request;
     const { documents, problems } = await checkDocuments(given);
@@ -108,6 +111,7 @@ export class AdoptController {
     const step: StepRecord = {
       id: crypto.randomUUID().slice(0, 13),
       by,
+      credential,
       checks,
       phase: "preparing",
       put: withCreationTimes(documents, stored, nowMs).map((one) =>

@@ -8,14 +8,16 @@ import type { Mesh } from "../changes/mesh.ts";
 import { pendingOf } from "../model/pending/current.ts";
 import { NO_CHANGE, type PendingChange, type StepChange } from "../model/pending/pending-change.ts";
 import type { Hub } from "../push/hub.ts";
-import type { MeshState } from "../store/store.ts";
+import type { MeshState, Store } from "../store/store.ts";
+import { type AuthorDeps, isAuthorized } from "./pending-author.ts";
 import { PendingClock } from "./pending-clock.ts";
 
 const CHECK_MS = 500;
 
-export interface PendingDeps {
+export interface PendingDeps extends AuthorDeps {
   readonly mesh: Mesh;
   readonly hub: Hub;
+  readonly store: Pick<Store, "state" | "operators">;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
@@ -32,7 +34,7 @@ export class PendingChanges {
   readonly #deps: PendingDeps;
   readonly #time: PendingClock;
   #timer: Timer;
-  #isUndoing = false;
+  #isChecking = false;
 
   /** Construct it after Mesh.open(). */
   constructor(deps: PendingDeps) {
@@ -72,21 +74,23 @@ export class PendingChanges {
 
   /**
    * `compute` returns the transition of the change `id`, or the reason to reject it. An overdue
-   * change is undone instead, because agents have already dropped it.
+   * change is undone instead, because agents have already dropped it. So is the change of an author
+   * who has lost access.
    */
   async commit(
     author: { readonly user: string; readonly isByWriter?: boolean },
     id: string,
     compute: (state: MeshState) => StepChange | string,
   ): Promise<Result<undefined, StepRefusal>> {
-    const { mesh, clock } = this.#deps;
+    const { mesh, store, clock } = this.#deps;
+    const stored = pendingOf(await store.state());
+    const isRevoked = stored?.record.id === id && !(await isAuthorized(stored.record, this.#deps));
     let refusal: string | undefined;
     const done = await mesh.change({ ...author, isDryRun: false }, (state) => {
       const pending = pendingOf(state);
-      const isOverdue = pending?.record.id === id && this.#time.leftMs(pending) === 0;
-      const change = isOverdue
-        ? pending.end("undone", pending.overdueNotes(), clock.wallMs())
-        : compute(state);
+      const notes = pending?.record.id === id ? this.#undoNotes(pending, isRevoked) : undefined;
+      const change =
+        pending && notes ? pending.end("undone", notes, clock.wallMs()) : compute(state);
       refusal = typeof change === "string" ? change : undefined;
       return typeof change === "string" ? NO_CHANGE : change;
     });
@@ -96,25 +100,35 @@ export class PendingChanges {
       : err({ message: "the mesh rejected this change", ...done.error });
   }
 
+  /** Undefined: the change may continue. */
+  #undoNotes(pending: PendingChange, isRevoked: boolean): readonly string[] | undefined {
+    if (this.#time.leftMs(pending) === 0) return pending.overdueNotes();
+    return isRevoked ? [`${pending.record.by} lost its token, session or role`] : undefined;
+  }
+
   #wait(): Timer {
     return this.#deps.timers.after(CHECK_MS, () => {
       this.#timer = this.#wait();
       const pending = this.published;
       if (pending === undefined) return;
       if (this.#time.leftMs(pending) > 0) this.onCheck?.();
-      else if (!this.#isUndoing) void this.#undoOverdue(pending.record.id);
+      if (!this.#isChecking) void this.#check(pending);
     });
   }
 
-  async #undoOverdue(id: string): Promise<void> {
-    this.#isUndoing = true;
-    const done = await this.commit({ user: "server" }, id, () => NO_CHANGE).catch(
-      (cause: unknown) => err({ message: String(cause) }),
-    );
-    this.#isUndoing = false;
-    if (!done.ok)
-      this.#deps.log.error("failed to undo an overdue change; retrying", {
-        reason: done.error.message,
-      });
+  async #check(pending: PendingChange): Promise<void> {
+    this.#isChecking = true;
+    const reason = await this.#undoIfDue(pending).catch(String);
+    this.#isChecking = false;
+    if (reason !== undefined)
+      this.#deps.log.error("failed to check or undo a pending change; retrying", { reason });
+  }
+
+  /** Resolves to the reason for a failure. */
+  async #undoIfDue(pending: PendingChange): Promise<string | undefined> {
+    const isRevoked = !(await isAuthorized(pending.record, this.#deps));
+    if (this.#undoNotes(pending, isRevoked) === undefined) return undefined;
+    const done = await this.commit({ user: "server" }, pending.record.id, () => NO_CHANGE);
+    return done.ok ? undefined : done.error.message;
   }
 }

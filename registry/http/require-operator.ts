@@ -110,6 +110,12 @@ export const withCredential =
 export const bearerOf = (c: Context): string | undefined =>
   /^Bearer ([A-Za-z0-9_-]{1,256})$/.exec(c.req.header("authorization") ?? "")?.[1];
 
+/** Lets a pending change check later that its author still has access. */
+export const credentialOf = (c: Context<OperatorEnv>) => ({
+  sha256: hashOfSecret(bearerOf(c) ?? ""),
+  roles: c.get("roles"),
+});
+
 /** Returns the error response, or undefined if the request is authorized. */
 async function admit(
   c: Context<OperatorEnv>,

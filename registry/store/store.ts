@@ -111,6 +111,8 @@ export interface PendingRecord {
   readonly id: string;
   /** The operator who started it. */
   readonly by: string;
+  /** The hash of the author's token, and its roles at the start. */
+  readonly credential: { readonly sha256: string; readonly roles: readonly Role[] };
   readonly phase: StepPhase;
   /** Both are empty once it has ended. */
   readonly put: readonly ResourceDocument[];
@@ -125,8 +127,6 @@ export interface PendingRecord {
 
 /** A change of `meshctl apply --staged`. */
 export interface StagedRecord extends PendingRecord {
-  /** The hash of the author's token, and its roles at the start. */
-  readonly credential: { readonly sha256: string; readonly roles: readonly Role[] };
   readonly isByWriter: boolean;
   readonly stageMs: number;
   readonly checks: StageChecks;
@@ -135,6 +135,8 @@ export interface StagedRecord extends PendingRecord {
   /** The version in which its phase began. */
   readonly phaseVersion: number;
   readonly endedAtMs?: number;
+  /** See StagedView. */
+  readonly isHarmSuspected?: boolean;
   readonly canaries: readonly string[];
   /** The hosts that report after the baseline. A stage waits for those that had traffic. */
   readonly reporters: readonly string[];

@@ -10,6 +10,7 @@ import type {
 } from "../../agent/api/session/adoption.ts";
 import { fullTierTest } from "../../test/support/base/full-tier.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
 
 let mesh: ReportingMesh;
@@ -27,23 +28,29 @@ const workload = (name: string, uid: number) => ({
   spec: { hosts: ["db"], serviceAccount: name, process: { uid } },
 });
 let uid = 2_000;
-const start = (name: string, withinMs = 60_000, more: object = {}) =>
-  mesh.request<StepView>("POST", "/v1/adoption/steps", {
-    host: "db",
-    workload: { namespace: "default", name, serviceAccount: name },
-    services: [],
-    ports: [],
-    hasUdp: false,
-    isNewCaller: true,
-    routes: [],
-    remove: [],
-    withinMs,
-    watchMs: 1_000,
-    ignoresTraffic: false,
-    probes: [{ host: "web", port: 80 }],
-    put: [workload(name, uid++)],
-    ...more,
-  });
+const start = (name: string, withinMs = 60_000, more: object = {}, operator = mesh.operatorToken) =>
+  apiRequest<StepView>(
+    mesh.registry,
+    "POST",
+    "/v1/adoption/steps",
+    {
+      host: "db",
+      workload: { namespace: "default", name, serviceAccount: name },
+      services: [],
+      ports: [],
+      hasUdp: false,
+      isNewCaller: true,
+      routes: [],
+      remove: [],
+      withinMs,
+      watchMs: 1_000,
+      ignoresTraffic: false,
+      probes: [{ host: "web", port: 80 }],
+      put: [workload(name, uid++)],
+      ...more,
+    },
+    { operator },
+  );
 const report = async (host: string, id: string, event: string, notes: string[] = []) =>
   (
     await mesh.requestAs<StepReportResponse>(host, "POST", "/v1/adoption/reports", {
@@ -55,8 +62,8 @@ const report = async (host: string, id: string, event: string, notes: string[] =
 const latest = async (): Promise<StepView | undefined> =>
   (await mesh.request<StepsResponse>("GET", "/v1/adoption/steps")).body.steps[0];
 
-async function watching(name: string): Promise<string> {
-  const { id } = (await start(name)).body;
+async function watching(name: string, operator?: string): Promise<string> {
+  const { id } = (await start(name, 60_000, {}, operator)).body;
   await report("web", id, "ready");
   await report("db", id, "armed");
   expect(await report("db", id, "applied")).toMatchObject({ phase: "watching" });
@@ -92,6 +99,16 @@ test("a step is stored only when its own host reports it confirmed; other hosts 
   await report("db", id, "confirmed");
   expect(await latest()).toMatchObject({ phase: "confirmed", notes: ["?[2Jfine"] });
   expect(await storedAndGranted("first")).toEqual([true, true]);
+});
+
+test("the step of a revoked operator is undone with its grant, although its host confirms it", async () => {
+  const name = "stolen";
+  const { token } = (await mesh.request<{ token: string }>("POST", "/v1/operators", { name })).body;
+  const id = await watching("planted", token);
+  await mesh.request("DELETE", `/v1/operators/${name}`);
+  expect(await report("db", id, "confirmed")).toMatchObject({ phase: "undone" });
+  expect((await latest())?.notes).toEqual(["stolen lost its token, session or role"]);
+  expect(await storedAndGranted("planted")).toEqual([false, false]);
 });
 
 test("a step that breaks a PolicyTest does not start", async () => {

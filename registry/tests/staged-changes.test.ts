@@ -54,6 +54,7 @@ test("a prune is stored only after its last stage, is audited, and can be undone
   mesh.agent("a").send({ type: "stage", id, overMs: { all: 4_000 }, edges });
   await until("committed");
   expect([await isStored("old"), await isStored("new")]).toEqual([false, true]);
+  expect((await latest()).isHarmSuspected).toBe(false);
   const audit = JSON.stringify((await mesh.request("GET", "/v1/audit")).body);
   for (const line of ['sent to a"', "sent to all hosts", "committed: no harm in 99 calls"])
     expect(audit).toContain(`stage ${id}: ${line}`);
@@ -68,6 +69,42 @@ test("an urgent change is stored at once and outlasts the revert, while another 
   expect([(await latest()).state, await isStored("urgent")]).toEqual(["baseline", true]);
   await decide("undo");
   expect([await isStored("slow"), await isStored("urgent")]).toEqual([false, true]);
+});
+
+test.each([
+  ["staged=1", "waits for"],
+  ["staged=0", "undoes"],
+])(
+  "the dry run of a conflicting change with %s warns that it %s the pending one",
+  async (query, verb) => {
+    const { id } = (await apply("staged=1", policy("contested"))).body.staged ?? {};
+    const { body } = await apply(
+      `dryRun=1&${query}`,
+      policy("contested", "default", { rules: [{}] }),
+    );
+    expect(body.warnings.map(({ reason }) => reason)).toContain(
+      `this change ${verb} the staged change ${id}`,
+    );
+  },
+);
+
+test("a tightening whose harm only one host reports is stored, and marked as suspected", async () => {
+  const { id } = (await apply("staged=1&stageMs=2000", policy("suspected"))).body.staged ?? {};
+  const counts = {
+    baseline: { calls: 99, outcomes: {} },
+    all: { calls: 99, outcomes: { 503: [99, 4] } },
+  };
+  const edges = [
+    { reporter: "destination", workload: "default/web", caller: "c", service: "s", counts },
+  ];
+  mesh
+    .agent("a")
+    .send({ type: "stage", id, overMs: { baseline: 2_000, canary: 2_000, all: 2_000 }, edges });
+  await until("committed");
+  expect(await latest()).toMatchObject({
+    isHarmSuspected: true,
+    notes: [expect.stringContaining("got 503")],
+  });
 });
 
 test("an urgent change that is invalid together with the staged one reverts it", async () => {

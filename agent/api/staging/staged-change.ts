@@ -33,6 +33,8 @@ export interface StagedView {
   readonly canaries: readonly string[];
   /** After the end, the first note states its reason. */
   readonly notes: readonly string[];
+  /** It was committed although hosts reported harm, because one host or client could have caused that. */
+  readonly isHarmSuspected: boolean;
   readonly startedAtMs: number;
   readonly endedAtMs?: number | undefined;
   /** The version in which this state began. `meshctl undo` takes that of a committed change. */

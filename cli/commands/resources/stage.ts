@@ -1,7 +1,7 @@
 // Implements `meshctl stage`: lists, watches, confirms and aborts the changes of `apply --staged`.
 import type { StagedView } from "../../../agent/api/staging/staged-change.ts";
 import { CommandFailure } from "../../base/failure.ts";
-import { followStages, throwIfReverted } from "../../change/staged-change.ts";
+import { followStages, throwIfFailed } from "../../change/staged-change.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -61,7 +61,7 @@ async function run(cli: CommandContext, verb: Verb, id: string | undefined, opti
     ? followStages(cli.terminal, client, found)
     : client.decideStage(found.id, verb === "abort" ? "undo" : verb));
   await print(cli.terminal, options.output, view, () => tableOf([view]));
-  if (verb !== "abort") throwIfReverted(view);
+  if (verb !== "abort") throwIfFailed(view);
 }
 
 const tableOf = (changes: readonly StagedView[]): Table => ({

@@ -19,6 +19,8 @@ export interface OtherChange {
   readonly applied?: readonly ResourceDocument[];
   /** Absent: the author may change everything. */
   readonly check?: EditCheck | undefined;
+  /** The dry run of a staged change, which starts only after the pending one. */
+  readonly waitsForPending?: boolean | undefined;
 }
 
 /** The pending change, unless `change` writes its record. */
@@ -56,7 +58,7 @@ export function withUndo<T extends OtherChange>(
 ): T {
   const { change, problems } = other;
   const undo = pending.end("undone", [note], nowMs);
-  const reason = `this change undoes ${pending.title}`;
+  const reason = `this change ${other.waitsForPending ? "waits for" : "undoes"} ${pending.title}`;
   return {
     ...other,
     change: {

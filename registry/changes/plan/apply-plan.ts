@@ -77,6 +77,7 @@ export function planApply(
     applied: [...documents, ...deletedWithPending(request, documents, state)],
     check: roleCheckOf(request),
     stage: request.stage,
+    waitsForPending: request.waitsForPending,
     review: { ...request, edits },
     isByWriter: request.isByWriter === true,
     workLimit: request.workLimit,

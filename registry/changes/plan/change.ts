@@ -34,7 +34,7 @@ export interface Refusal {
   readonly problems: readonly Problem[];
 }
 
-export interface ApplyRequest extends DeletionRequest {
+export interface ApplyRequest extends DeletionRequest, Pick<OtherChange, "waitsForPending"> {
   readonly documents: readonly unknown[];
   readonly user: string;
   readonly isDryRun: boolean;

@@ -16,14 +16,13 @@ import {
 } from "../../model/pending/staged-changes.ts";
 import type { MeshState, StagedRecord, Store } from "../../store/store.ts";
 import type { PendingChanges, StepRefusal } from "../pending-changes.ts";
-import { type AuthorDeps, isAuthorized } from "./author.ts";
 import { chooseHosts } from "./canaries.ts";
 import { type HostReport, type ReportsDeps, StageReports } from "./reports.ts";
 import { isBaselineOver, verdictOf } from "./verdict.ts";
 
-export interface StageControllerDeps extends ReportsDeps, AuthorDeps {
+export interface StageControllerDeps extends ReportsDeps {
   readonly pending: PendingChanges;
-  readonly store: Pick<Store, "state" | "operators">;
+  readonly store: Pick<Store, "state">;
   readonly clock: Clock;
   readonly log: Log;
 }
@@ -89,14 +88,10 @@ export class StageController {
       this.#seen = { phaseVersion, atMs: clock.nowMs() };
     const reports = await this.reports.all(id);
     const elapsedMs = clock.nowMs() - this.#seen.atMs;
-    const regular =
+    const transition =
       record.phase === "preparing"
         ? this.#afterBaseline(record, reports, elapsedMs, state)
         : this.#afterStage(record, reports, elapsedMs);
-    const notes = [`${user} lost its token, session or role`];
-    const revoke: Transition = (now) =>
-      pendingStage(now, record).end("undone", notes, clock.wallMs());
-    const transition = (await isAuthorized(record, this.#deps)) ? regular : revoke;
     if (transition === undefined) return undefined;
     const done = await pending.commit({ user, isByWriter }, id, (now) =>
       stagedIn(now)?.phaseVersion === phaseVersion ? transition(now) : NO_CHANGE,
@@ -140,7 +135,8 @@ export class StageController {
     if (verdict.is === "revert")
       return (state) => pendingStage(state, record).end("undone", verdict.notes, nowMs);
     if (record.phase === "applying") return toAllHosts(record);
-    return (state) => commitPending(state, pendingStage(state, record), verdict.notes, nowMs);
+    const checked = { ...record, isHarmSuspected: verdict.isHarmSuspected === true };
+    return (state) => commitPending(state, pendingStage(state, checked), verdict.notes, nowMs);
   }
 }
 

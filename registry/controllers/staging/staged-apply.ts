@@ -57,7 +57,7 @@ export async function applyOrStage(
     (config?.document.spec as MeshConfigSpec | undefined)?.staging ?? {};
   // An undo is a repair, so the default does not delay it.
   const isStaged = staging.isStaged ?? (byDefault === true && request.undoes === undefined);
-  if (!isStaged || request.isDryRun) return mesh.apply(request);
+  if (!isStaged || request.isDryRun) return mesh.apply({ ...request, waitsForPending: isStaged });
   const usualMs = stageDuration === undefined ? STAGE_DEFAULT_MS : durationMs(stageDuration);
   const { stageMs = usualMs, isConfirmed, credential } = staging;
   const stageMaxMs = Math.max(usualMs, WRITER_STAGE_MAX_MS);

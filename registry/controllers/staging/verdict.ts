@@ -14,7 +14,12 @@ const REASONS_MAX = 3;
 
 export type Verdict =
   | { readonly is: "wait" }
-  | { readonly is: "proceed" | "revert"; readonly notes: readonly string[] };
+  | { readonly is: "revert"; readonly notes: readonly string[] }
+  | {
+      readonly is: "proceed";
+      readonly notes: readonly string[];
+      readonly isHarmSuspected?: boolean;
+    };
 
 type Staged = Pick<StagedRecord, "phase" | "checks" | "canaries" | "awaited" | "stageMs">;
 
@@ -58,13 +63,13 @@ export function verdictOf(
   if (stage === "canary") return { is: "proceed", notes: [] };
   if (elapsedMs < 2 * stageMs && findHarm(samples, LIKELY).some(() => true)) return { is: "wait" };
   const unproven = reasons.map(
-    (text) =>
-      `warning: ${text}. One host or client may cause that, so it reverts no tightening: see \`meshctl undo\``,
+    (text) => `warning: ${text}. One host or client may cause that, so it reverts no tightening`,
   );
   const missing = silent.length === 0 ? [] : [`warning: no report came from ${listed(silent)}`];
   return {
     is: "proceed",
     notes: [...(unproven.length > 0 ? unproven : [summaryOf(samples)]), ...missing],
+    isHarmSuspected: unproven.length > 0,
   };
 }
 

@@ -35,7 +35,7 @@ import { hostOf } from "../host-of.ts";
 import type { Limits } from "../limits.ts";
 import type { Observations } from "../observations.ts";
 import type { Bindings } from "../peer.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+import { credentialOf, type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
 
 export interface AdoptionDeps {
   readonly store: Store;
@@ -146,7 +146,8 @@ export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
       );
       if (problems.length > 0)
         return refuse(c, 400, "invalid_grant", "the step's grant is invalid", { problems });
-      return respond(c, await steps.start(body.value, c.get("operator")));
+      const author = { by: c.get("operator"), credential: credentialOf(c) };
+      return respond(c, await steps.start(body.value, author));
     })
     .post("/v1/adoption/steps/:id", bounded(REPORT_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, decisionBody);

@@ -9,10 +9,9 @@ import {
   type StagedChanges,
 } from "../../../agent/api/staging/staged-change.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { hashOfSecret } from "../../ca/secrets.ts";
 import type { StagedApplyDeps, Staging } from "../../controllers/staging/staged-apply.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { bearerOf, type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+import { credentialOf, type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
 
 const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
 
@@ -27,7 +26,7 @@ export function stagingOf(c: Context<OperatorEnv>): Result<Staging, Response> {
     isStaged: staged === undefined ? undefined : staged === "1",
     stageMs: stageMs === undefined ? undefined : Math.round(Number(stageMs)),
     isConfirmed: confirmed === "1",
-    credential: { sha256: hashOfSecret(bearerOf(c) ?? ""), roles: c.get("roles") },
+    credential: credentialOf(c),
   });
 }
 

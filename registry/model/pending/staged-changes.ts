@@ -96,6 +96,7 @@ export const stagedViewOf = (record: StagedRecord, leftMs: number): StagedView =
   resources: record.titles,
   canaries: record.canaries,
   notes: record.notes,
+  isHarmSuspected: record.isHarmSuspected === true,
   startedAtMs: record.sinceMs,
   endedAtMs: record.endedAtMs,
   version: record.phaseVersion,

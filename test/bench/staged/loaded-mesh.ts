@@ -25,6 +25,7 @@ const OUTCOMES = new Map<number, Trial["outcome"]>([
   [0, "committed"],
   [1, "refused"],
   [3, "reverted"],
+  [4, "committed"],
 ]);
 /** The mesh counts as healthy after this time without a harmed request. */
 const HEALTHY_MS = 1_000;

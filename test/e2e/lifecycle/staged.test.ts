@@ -11,6 +11,14 @@ import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../suppo
 const can = (await canRun("staged changes")) && process.env["IRONMESH_TIER"] === "full";
 const WITHIN_MS = 90_000;
 const HANGS = "fault: { delay: { fixedDelay: 60s, percentage: { value: 100 } } }";
+const FAILS = "fault: { abort: { httpStatus: 500, percentage: { value: 50 } } }";
+/** Makes a change count as a tightening. */
+const POLICY = `
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: unused }
+spec: { selector: { matchLabels: { app: absent } } }`;
 let mesh: Mesh;
 let url = "";
 
@@ -25,14 +33,14 @@ async function startLoad(): Promise<void> {
   mesh.hosts.spawn("a", ["node", "-e", load], { uid: UID.client, log: "load" });
 }
 
-function applyArgs(field: string): string[] {
+function applyArgs(field: string, otherDocument = ""): string[] {
   const file = `${mesh.hosts.directory}/staged.yaml`;
   writeFileSync(
     file,
     `apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata: { name: web }
-spec: { hosts: [web], http: [{ route: [{ destination: { host: web } }], ${field} }] }`,
+spec: { hosts: [web], http: [{ route: [{ destination: { host: web } }], ${field} }] }${otherDocument}`,
   );
   return ["apply", "-f", file, "--stage-duration", "2s", "-o", "json"];
 }
@@ -77,6 +85,13 @@ describe.skipIf(!can)("with one server", () => {
     const { code, stderr } = await mesh.operate(...applyArgs(HANGS), "--wait");
     expect(stderr).toMatch(/default\/client -> web.default.mesh: .* were slow or hung/);
     expect([code, await markNow()]).toEqual([3, "first"]);
+  });
+
+  test("a tightening that harms one client host is stored, and the command names its undo", async () => {
+    const { code, stderr } = await mesh.operate(...applyArgs(FAILS, POLICY));
+    expect(code, stderr).toBe(4);
+    await mesh.meshctl("undo", /meshctl undo (\d+)/.exec(stderr)?.[1] ?? "", "--wait");
+    expect(await markNow()).toBe("first");
   });
 
   test("agents revert at the deadline without any server", async () => {
