@@ -12,7 +12,7 @@ export function predictionLines(prediction: Prediction | undefined): string[] {
   const omitted = prediction.omitted + Math.max(0, effects.length - EFFECTS_PRINTED_MAX);
   const isUnchanged = effects.length === 0 && replayed > 0;
   return [
-    ...effects.slice(0, EFFECTS_PRINTED_MAX).map(effectLine),
+    ...effects.slice(0, EFFECTS_PRINTED_MAX).map((one) => effectLine(one, effects)),
     ...(omitted > 0 ? [`and ${omitted} more effects: see \`-o json\``] : []),
     ...(isUnchanged
       ? [
@@ -23,11 +23,10 @@ export function predictionLines(prediction: Prediction | undefined): string[] {
   ];
 }
 
-function effectLine(effect: PredictedEffect): string {
-  const { kind, service, workload, port, share, to, requests, reason } = effect;
+function effectLine(effect: PredictedEffect, all: readonly PredictedEffect[]): string {
+  const { kind, service, share, to, requests, reason } = effect;
   const caller = callerName(effect.caller);
-  const called =
-    service === UNKNOWN ? `${shortName(workload ?? "external")}:${port}` : shortName(service);
+  const called = calledName(effect, all);
   const details = [...requests, rateText(effect)].join(", ") + (reason ? ` (${reason})` : "");
   const edge = `${caller} -> ${called}, ${details}`;
   switch (kind) {
@@ -47,6 +46,20 @@ function effectLine(effect: PredictedEffect): string {
     default:
       return unreachable(kind);
   }
+}
+
+/** Adds the port and the workload where the lines of one service differ in them. */
+function calledName(
+  { service, workload, port, reporter }: PredictedEffect,
+  all: readonly PredictedEffect[],
+): string {
+  if (service === UNKNOWN) return `${shortName(workload ?? "external")}:${port}`;
+  const alike = all.filter((one) => one.service === service && one.reporter === reporter);
+  const ports = alike.some((one) => one.workload === workload && one.port !== port)
+    ? `:${port}`
+    : "";
+  const hasSeveral = workload !== undefined && alike.some((one) => one.workload !== workload);
+  return `${shortName(service)}${ports}${hasSeveral ? ` at ${shortName(workload)}` : ""}`;
 }
 
 /** Omits the namespace `default`, and the mesh's DNS suffix. */

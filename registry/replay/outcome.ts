@@ -8,13 +8,13 @@ export type Outcome =
   /** `basis` is the configuration that decides. With an equal basis, the outcome is the same. */
   | { readonly is: "unknown"; readonly reason: string; readonly basis: unknown };
 
-export interface OutcomePart extends Pick<PredictedEffect, "share" | "to" | "reason"> {
+export interface OutcomePart extends Pick<PredictedEffect, "share" | "to" | "status" | "reason"> {
   readonly kind: "passes" | "refused" | "unroutable";
   /** The TLS settings. Replay cannot evaluate them, and only notices that they change. */
   readonly tls?: unknown;
 }
 
-export type CallEffect = Pick<PredictedEffect, "kind" | "share" | "to" | "reason">;
+export type CallEffect = Pick<PredictedEffect, "kind" | "share" | "to" | "status" | "reason">;
 
 export const certain = (kind: OutcomePart["kind"], reason = "", tls?: unknown): Outcome => ({
   is: "known",
@@ -58,10 +58,12 @@ function shifts(before: readonly OutcomePart[], after: readonly OutcomePart[]): 
   const broken = total(after.filter(fails)) - total(before.filter(fails));
   const failing = total(gains.filter(fails));
   const isRepair = total(gains) - failing + broken < SHARE_MIN;
-  const effects = gains.flatMap(({ kind, share, to, reason }): CallEffect | [] => {
+  const effects = gains.flatMap(({ kind, share, to, status, reason }): CallEffect | [] => {
     if (kind === "passes") return { kind: isRepair ? "admitted" : "moved", share, to, reason };
     // Calls that already fail for another reason do not count.
-    return broken > SHARE_MIN ? { kind, share: (share * broken) / failing, to, reason } : [];
+    return broken > SHARE_MIN
+      ? { kind, share: (share * broken) / failing, to, status, reason }
+      : [];
   });
   const hasNewTls = after.some((part) => !isSameJson((earlier(part) ?? part).tls, part.tls));
   return hasNewTls ? [...effects, ...unknown("the TLS settings change")] : effects;

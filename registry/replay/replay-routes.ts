@@ -151,14 +151,19 @@ function pathTest(
 }
 
 function actionOutcome(snapshot: Snapshot, { action }: HttpRoute): Outcome {
-  if (action.is !== "forward")
-    return certain(
-      action.status < 400 ? "passes" : "unroutable",
-      `the route responds with ${action.status}`,
-    );
+  if (action.is !== "forward") {
+    const { status } = action;
+    const kind = status < 400 ? "passes" : "unroutable";
+    return known([{ kind, share: 1, status, reason: `the route responds with ${status}` }]);
+  }
   const { percent = 0, status } = action.fault?.abort ?? {};
   return known([
-    { kind: "unroutable", share: percent / 100, reason: `fault injection responds with ${status}` },
+    {
+      kind: "unroutable",
+      share: percent / 100,
+      status,
+      reason: `fault injection responds with ${status}`,
+    },
     ...destinationParts(snapshot, action.destinations, 1 - percent / 100),
   ]);
 }

@@ -153,7 +153,7 @@ export interface StageChecks {
   readonly isConfirmed: boolean;
   readonly effects: readonly Pick<
     PredictedEffect,
-    "kind" | "caller" | "service" | "workload" | "share" | "to"
+    "kind" | "caller" | "service" | "workload" | "share" | "to" | "status"
   >[];
   /** The prediction covers every move of requests between workloads. */
   readonly comparesDestinations: boolean;

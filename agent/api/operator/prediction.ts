@@ -45,6 +45,8 @@ export interface PredictedEffect {
   readonly idleMs: number;
   /** The new destination. `subset` is absent for the whole service. */
   readonly to?: { readonly service: string; readonly subset?: string | undefined } | undefined;
+  /** The HTTP status of a direct response or an injected fault that fails the calls. */
+  readonly status?: number | undefined;
   /** Such as `not allowed by default/hello`. May be empty. */
   readonly reason: string;
   /** The busiest affected requests, such as `GET /orders/{id}`. Without the tap role: only methods. */

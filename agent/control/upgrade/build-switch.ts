@@ -50,7 +50,7 @@ export const REVERT_GRACE_MS = 45_000;
 export const REVERT_AGAIN_MS = 60_000;
 /** A build is proven if it is healthy after running this long without a restart. */
 export const PROVEN_AFTER_MS = 600_000;
-const NOT_PACKAGED = "its agent was not installed from a package";
+const NOT_PACKAGED = "the executable was not installed from a package";
 const BUSY = "an upgrade is already running on this host: try again";
 
 export class BuildSwitch {

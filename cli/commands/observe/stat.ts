@@ -69,9 +69,11 @@ async function stat(
   await print(terminal, options.output, value, () => statTable(graph, paint));
   for (const line of missing) if (!notes.missing?.includes(line)) terminal.err(clean(line));
   if (options.output !== "table") return;
+  const isOneOfSeveral = (row: (typeof rows)[number]): boolean =>
+    breakdown.some((one) => one !== row && one.service === row.service && one.by === row.by);
   for (const by of DIMENSIONS) {
     const shown = breakdown.filter(
-      (row) => row.by === by && (service !== undefined || row.share < 1),
+      (row) => row.by === by && (service !== undefined || isOneOfSeveral(row)),
     );
     if (shown.length > 0)
       terminal.out(

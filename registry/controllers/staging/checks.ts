@@ -44,13 +44,14 @@ export function checksOf(input: ChecksInput): StageChecks {
     isTightening: !edits.every(isRouting) || scope.clients.length > 0,
     hasPlugins: fresh.some(isPlugin),
     isConfirmed,
-    effects: effects.map(({ kind, caller, service, workload, share, to }) => ({
+    effects: effects.map(({ kind, caller, service, workload, share, to, status }) => ({
       kind,
       caller,
       service,
       workload,
       share,
       to,
+      status,
     })),
     comparesDestinations: isPredicted && redeclared.length === 0 && !edits.some(changesBalancing),
     withoutCanaries: whyWithoutCanaries(documents, scope, redeclared),

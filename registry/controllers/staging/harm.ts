@@ -45,6 +45,18 @@ export function findHarm({ exposed, controls }: Samples, gMin: number): Iterator
   });
 }
 
+/**
+ * The persistent rises of errors that chance would cause in less than `risk` of all changes. It is for
+ * a single evaluation, so with few edges it needs fewer calls than CERTAIN does. Slowness is left out,
+ * because one stall of a machine delays many requests.
+ */
+export function findErrors(samples: Samples, risk: number): Harm[] {
+  const tests = sum(samples.exposed, ({ now }) => Object.keys(now.outcomes).filter(isError).length);
+  // Bonferroni's correction. From G = 3 on, the one-sided tail is below exp(-G/2) / 5.
+  const gMin = Math.min(CERTAIN, Math.max(3, 2 * Math.log(tests / (5 * risk))));
+  return [...findHarm(samples, gMin)].filter((one) => one.isPersistent && isError(one.outcome));
+}
+
 function harmOf(
   group: readonly Sample[],
   outcome: string,

@@ -121,7 +121,8 @@ function isOn(edge: EdgeName, { caller, service, workload, to }: Effect): boolea
 }
 
 /** A change with `refused` or `unroutable` effects starts only if the operator has confirmed them. */
-function explains({ kind, to }: Effect, outcome: string, isConfirmed: boolean): boolean {
+function explains({ kind, to, status }: Effect, outcome: string, isConfirmed: boolean): boolean {
+  if (Number(outcome) === status) return true;
   if (kind === "refused") return ["403", OUTCOME.reset].includes(outcome);
   if (kind === "unroutable")
     return ["400", "404", "500", "502", "503", OUTCOME.reset].includes(outcome);

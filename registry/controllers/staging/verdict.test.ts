@@ -138,6 +138,20 @@ test.each<[string, Model]>([
   expect(run(ROUTE, model)).toStartWith("committed: no harm");
 });
 
+test.each([
+  [8, /^all: .*20 % of \d+ calls got 504/],
+  [3, /^committed: warning: .*8 % of 80 calls got 504.*may be chance/],
+])(
+  "with 10 calls a second, %d errors in each stage are not reported as harmless",
+  (errors, result) => {
+    const model: Model = ({ host, runs, call, sample }) =>
+      host !== "c1" || call >= 5
+        ? { count: 0 }
+        : runs && call === 0 && sample < errors && { status: 504 };
+    expect(run(ROUTE, model)).toMatch(result);
+  },
+);
+
 test("random background errors revert no change", () => {
   const random = new SeededRandom(47);
   for (let percent = 1; percent <= 30; percent++)

@@ -1,6 +1,6 @@
 // Decides whether a staged change waits, proceeds or is reverted. Pure.
 import type { StageChecks, StagedRecord } from "../../store/store.ts";
-import { CERTAIN, findHarm, type Harm, LIKELY, listed } from "./harm.ts";
+import { CERTAIN, findErrors, findHarm, type Harm, LIKELY, listed } from "./harm.ts";
 import type { HostReport } from "./reports.ts";
 import { type Samples, samplesOf } from "./samples.ts";
 
@@ -11,6 +11,8 @@ const ABSENT_WAIT_MS = 2_000;
 /** With fewer calls, only an outage would have been detected. */
 const FEW_CALLS = 50;
 const REASONS_MAX = 3;
+/** The share of good changes that the last evaluation may revert, and may warn about. */
+const RISK = { revert: 0.005, warning: 0.05 };
 
 export type Verdict =
   | { readonly is: "wait" }
@@ -55,22 +57,33 @@ export function verdictOf(
 
   const done = reports.filter(({ overMs }) => (overMs[stage] ?? 0) >= stageMs);
   const silent = awaited.filter((name) => !done.some(({ host }) => host === name));
-  // One silent host must not cause a revert at the deadline. Many may have been cut off by the change.
-  const maySkip =
-    elapsedMs >= stageMs + SILENT_WAIT_MS && silent.length <= Math.max(1, awaited.length / 4);
-  if (silent.length > 0 ? !maySkip : awaited.length === 0 && elapsedMs < stageMs)
-    return { is: "wait" };
+  if (!isStageOver(staged, silent.length, elapsedMs)) return { is: "wait" };
   if (stage === "canary") return { is: "proceed", notes: [] };
-  if (elapsedMs < 2 * stageMs && findHarm(samples, LIKELY).some(() => true)) return { is: "wait" };
-  const unproven = reasons.map(
+  const [doubt] = findErrors(samples, RISK.warning);
+  const isSuspicious = doubt !== undefined || findHarm(samples, LIKELY).some(() => true);
+  if (isSuspicious && elapsedMs < 2 * stageMs) return { is: "wait" };
+  const found =
+    reasons.length > 0 ? reasons : textsOf(findErrors(samples, RISK.revert)).slice(0, REASONS_MAX);
+  if (found.length > 0 && isProven()) return { is: "revert", notes: found };
+  const unproven = found.map(
     (text) => `warning: ${text}. One host or client may cause that, so it reverts no tightening`,
   );
   const missing = silent.length === 0 ? [] : [`warning: no report came from ${listed(silent)}`];
   return {
     is: "proceed",
-    notes: [...(unproven.length > 0 ? unproven : [summaryOf(samples)]), ...missing],
+    notes: [...(unproven.length > 0 ? unproven : [summaryOf(samples, doubt)]), ...missing],
     isHarmSuspected: unproven.length > 0,
   };
+}
+
+function isStageOver(
+  { awaited, stageMs }: Staged,
+  silentCount: number,
+  elapsedMs: number,
+): boolean {
+  if (silentCount === 0) return awaited.length > 0 || elapsedMs >= stageMs;
+  // One silent host must not cause a revert at the deadline. Many may have been cut off by the change.
+  return elapsedMs >= stageMs + SILENT_WAIT_MS && silentCount <= Math.max(1, awaited.length / 4);
 }
 
 /**
@@ -108,7 +121,9 @@ function isCorroborated({ exposed, controls }: Samples, checks: StageChecks): bo
 const textsOf = (harm: Iterable<Harm>): string[] =>
   [...Map.groupBy(harm, ({ outcome }) => outcome).values()].flatMap(([first]) => first?.text ?? []);
 
-function summaryOf({ exposed }: Samples): string {
+function summaryOf({ exposed }: Samples, doubt: Harm | undefined): string {
+  if (doubt !== undefined)
+    return `warning: ${doubt.text}. That may be chance: a longer --stage-duration detects more`;
   const ends = [...Map.groupBy(exposed, ({ reporter }) => reporter).values()];
   const calls = Math.max(0, ...ends.map((some) => some.reduce((n, { now }) => n + now.calls, 0)));
   if (calls === 0) return "warning: not verified, because there was no traffic to compare";

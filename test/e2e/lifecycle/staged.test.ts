@@ -11,7 +11,7 @@ import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../suppo
 const can = (await canRun("staged changes")) && process.env["IRONMESH_TIER"] === "full";
 const WITHIN_MS = 90_000;
 const HANGS = "fault: { delay: { fixedDelay: 60s, percentage: { value: 100 } } }";
-const FAILS = "fault: { abort: { httpStatus: 500, percentage: { value: 50 } } }";
+const FAILS = "rewrite: { uri: /status/500 }";
 /** Makes a change count as a tightening. */
 const POLICY = `
 ---
@@ -92,6 +92,13 @@ describe.skipIf(!can)("with one server", () => {
     expect(code, stderr).toBe(4);
     await mesh.meshctl("undo", /meshctl undo (\d+)/.exec(stderr)?.[1] ?? "", "--wait");
     expect(await markNow()).toBe("first");
+  });
+
+  test("a route's own error status reverts nothing once the operator has confirmed it", async () => {
+    const rejects = "fault: { abort: { httpStatus: 429, percentage: { value: 50 } } }";
+    const { staged } = JSON.parse(await mesh.meshctl(...applyArgs(rejects), "--yes"));
+    expect(staged.state).toBe("committed");
+    await mesh.meshctl("undo", `${staged.version}`, "--wait");
   });
 
   test("agents revert at the deadline without any server", async () => {
