@@ -61,9 +61,12 @@ export async function runChange(
       ? tableOf(applied, " (reverted)")
       : (change.table?.(applied) ?? tableOf(applied)),
   );
-  if (options.wait !== undefined)
-    await awaitAgents(terminal, client, applied.version, options.wait);
-  throwIfFailed(staged);
+  try {
+    if (options.wait !== undefined)
+      await awaitAgents(terminal, client, applied.version, options.wait);
+  } finally {
+    throwIfFailed(staged); // takes precedence over a slow agent
+  }
 }
 
 /** Runs the change on the server without storing it, and prints its warnings. */

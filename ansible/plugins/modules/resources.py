@@ -86,7 +86,8 @@ class Resources:
         for path, name in self.files.items():
             err = err.replace(path, name)
         if code not in exit_codes or not out:
-            self.module.fail_json(msg="meshctl %s failed: %s" % (command, err.strip()))
+            # With exit code 4, a staged change is stored although it may harm traffic.
+            self.module.fail_json(msg="meshctl %s failed: %s" % (command, err.strip()), changed=code == 4)
         return json.loads(out), err.splitlines()
 
 

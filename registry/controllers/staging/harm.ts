@@ -18,6 +18,8 @@ const LEAST = {
 };
 /** A host without the change has the same problem if it has this part of the rise. */
 const SHARED_PART = 1 / 3;
+/** Limits how far a hostile host can raise the threshold of findErrors(). */
+const TESTS_PER_HOST_MAX = 16;
 
 export interface Harm {
   readonly outcome: string;
@@ -51,7 +53,10 @@ export function findHarm({ exposed, controls }: Samples, gMin: number): Iterator
  * because one stall of a machine delays many requests.
  */
 export function findErrors(samples: Samples, risk: number): Harm[] {
-  const tests = sum(samples.exposed, ({ now }) => Object.keys(now.outcomes).filter(isError).length);
+  const tests = Map.groupBy(samples.exposed, ({ host }) => host)
+    .values()
+    .map((some) => sum(some, ({ now }) => Object.keys(now.outcomes).filter(isError).length))
+    .reduce((total, count) => total + Math.min(count, TESTS_PER_HOST_MAX), 0);
   // Bonferroni's correction. From G = 3 on, the one-sided tail is below exp(-G/2) / 5.
   const gMin = Math.min(CERTAIN, Math.max(3, 2 * Math.log(tests / (5 * risk))));
   return [...findHarm(samples, gMin)].filter((one) => one.isPersistent && isError(one.outcome));
