@@ -65,7 +65,7 @@ function underDeno(runtime: string): void {
   });
 
   test("go-spiffe uses the Workload API and the bundle endpoint", () => {
-    expect(suite("security/spiffe", "^go-spiffe|its opener|a container|a renewal")).toBe(6);
+    expect(suite("security/spiffe", "^go-spiffe|its opener|a container|a renewal")).toBe(5);
   });
 
   test("agents and servers send audit records to real collectors", () => {

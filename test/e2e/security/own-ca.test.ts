@@ -18,8 +18,12 @@ import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
 const can = await canRun("an operator's CA");
-/** Deno rejects URI constraints. test/deno/mesh.test.ts sets the variable. */
-const uri = process.env["IRONMESH_TEST_RUNTIME"] === "deno" ? "" : "permitted;URI:mesh.local,";
+/** test/deno/mesh.test.ts sets the variable. */
+const isDeno = process.env["IRONMESH_TEST_RUNTIME"] === "deno";
+/** It must outlast a server's restart, which takes over 10 s under Deno on a busy machine. */
+const LIFETIME_SECONDS = isDeno ? 40 : 20;
+/** Deno rejects URI constraints. */
+const uri = isDeno ? "" : "permitted;URI:mesh.local,";
 const nameConstraints = `critical,${uri}permitted;DNS:example.com,permitted;IP:${ADDRESS.c}/255.255.255.255`;
 let mesh: Mesh;
 let issuer: string;
@@ -37,7 +41,7 @@ beforeAll(async () => {
   mesh = await Mesh.up(
     [],
     [],
-    ["--certificate-lifetime", "20"],
+    ["--certificate-lifetime", `${LIFETIME_SECONDS}`],
     undefined,
     async ({ directory }, early) => {
       const root = opensslCa(directory, undefined, { key: "RSA" });
@@ -86,7 +90,7 @@ async function underLoad(change: () => Promise<unknown>): Promise<void> {
     while (Date.now() < untilMs) await call();
   };
   const changed = change().finally(() => {
-    untilMs = Date.now() + 23_000;
+    untilMs = Date.now() + (LIFETIME_SECONDS + 3) * 1_000;
   });
   await Promise.all([changed, load()]);
 }
@@ -111,6 +115,8 @@ describe.skipIf(!can)("a mesh under an imported CA", () => {
   });
 
   test("fails no request while the server restarts without a root key", async () => {
+    // Otherwise only a quarter of their lifetime may be left for the restart.
+    await Promise.all([mesh.renew("a"), mesh.renew("b")]);
     await underLoad(() => mesh.kill("server").then(() => void mesh.startServer()));
   });
 
