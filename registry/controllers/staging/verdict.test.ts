@@ -88,7 +88,13 @@ function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => al
       continue;
     }
     const phase = stage === 1 ? "applying" : "watching";
-    const verdict = verdictOf({ ...chosen, checks, phase, stageMs: 4_000 }, edit(reports), 20_000);
+    // All waits end at the last sample, so the last evaluation runs only once, as on a server.
+    const elapsedMs = sample === 7 ? 20_000 : 500 * (sample + 1);
+    const verdict = verdictOf(
+      { ...chosen, checks, phase, stageMs: 4_000 },
+      edit(reports),
+      elapsedMs,
+    );
     if (verdict.is === "revert") return `${name}: ${verdict.notes}`;
     if (verdict.is === "proceed" && tick === 23) return `committed: ${verdict.notes}`;
   }
@@ -139,7 +145,7 @@ test.each<[string, Model]>([
 });
 
 test.each([
-  [8, /^all: .*20 % of \d+ calls got 504/],
+  [8, /^all: .*20 % of 80 calls got 504/],
   [3, /^committed: warning: .*8 % of 80 calls got 504.*may be chance/],
 ])(
   "with 10 calls a second, %d errors in each stage are not reported as harmless",
