@@ -133,7 +133,7 @@ export interface ClusterLimits {
   readonly tcpIdleTimeoutMs?: number | undefined;
   /** Maximum connection lifetime, measured from the dial. Absent: unlimited. */
   readonly maxConnectionMs?: number | undefined;
-  /** TCP keepalive for connections to endpoints without an agent. Absent: none. */
+  /** Overrides fields of Snapshot.keepalive. */
   readonly keepalive?: KeepaliveTimes | undefined;
 }
 

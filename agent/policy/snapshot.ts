@@ -7,6 +7,7 @@
 
 import type { FailClosedResource } from "../api/session/session.ts";
 import type { AuditSettings } from "../api/telemetry/audit-sinks.ts";
+import type { KeepaliveTimes } from "../base/net/net.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
 import type { LocalWorkload, OutboundPolicy, Protocol, SidecarScope } from "./local-workload.ts";
@@ -55,6 +56,8 @@ export interface Snapshot {
     | "decode_and_merge_slashes"
     | "strict"
     | undefined;
+  /** The fields that the MeshConfig's `tcpKeepalive` sets. Absent: the defaults. */
+  readonly keepalive?: KeepaliveTimes | undefined;
   /** The sinks of audit records. Absent: standard output. */
   readonly audit?: AuditSettings | undefined;
   /** Takes effect at the next start. Absent: one per core. */

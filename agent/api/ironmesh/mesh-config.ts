@@ -3,6 +3,7 @@
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
 
 import * as z from "zod";
+import { tcpKeepalive } from "../networking/destination-rule.ts";
 import { parseDuration } from "../schema/duration.ts";
 import { headerFormat } from "../schema/header-text.ts";
 import { across, duration, fields, list, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
@@ -175,6 +176,11 @@ export const meshConfigSpec = fields(
       .describe(
         "Handling of traffic to destinations that are not mesh services. Default: the config server's `--outbound-policy`.",
       ),
+    tcpKeepalive: tcpKeepalive
+      .optional()
+      .describe(
+        "TCP keepalive for the connections that agents open and accept. A silent peer is dropped after `time` + `interval` * `probes`, by default 15 minutes. A DestinationRule overrides single fields.",
+      ),
     pathNormalization: fields({
       normalization: z
         .enum(["DEFAULT", "NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES", "STRICT"])
@@ -267,7 +273,6 @@ export const meshConfigSpec = fields(
       trustDomainAliases: "",
       rootNamespace: "it is istio-system",
       localityLbSetting: "",
-      tcpKeepalive: "",
       meshMTLS: "",
     },
   },

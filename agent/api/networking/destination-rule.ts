@@ -21,15 +21,17 @@ import {
 import { clientTls } from "./client-tls.ts";
 import { loadBalancer } from "./load-balancer.ts";
 
-const tcpKeepalive = fields(
+export const tcpKeepalive = fields(
   {
     probes: atLeast(0)
       .optional()
       .describe(
-        "Number of unanswered probes after which the connection is dead, at most 127. 0 (default) uses the host's setting.",
+        "Number of unanswered probes after which the connection is dead, at most 127. 0 means unset. Default 59.",
       ),
-    time: duration.optional().describe("Idle time before the first probe, in whole seconds."),
-    interval: duration.optional().describe("Time between probes, in whole seconds."),
+    time: duration
+      .optional()
+      .describe("Idle time before the first probe, in whole seconds. Default 15s."),
+    interval: duration.optional().describe("Time between probes, in whole seconds. Default 15s."),
   },
   { named: "TcpKeepalive" },
 );
@@ -58,7 +60,7 @@ export const connectionPool = fields(
       tcpKeepalive: tcpKeepalive
         .optional()
         .describe(
-          "TCP keepalive for connections to endpoints without an agent. Unset fields use the host's settings. Default: off. Agents always probe each other every second.",
+          "TCP keepalive for connections to endpoints. A silent endpoint is dropped after `time` + `interval` * `probes`. Unset fields use `tcpKeepalive` of the MeshConfig.",
         ),
     })
       .optional()

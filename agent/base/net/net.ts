@@ -250,12 +250,18 @@ export interface TlsOrigination {
   readonly alpn?: string | undefined;
 }
 
-/** Absent fields use the host's settings (tcp(7)). */
+/** TCP keepalive (tcp(7)). Absent fields use KEEPALIVE_DEFAULTS. */
 export interface KeepaliveTimes {
   readonly idleSeconds?: number;
   readonly intervalSeconds?: number;
   readonly probes?: number;
 }
+
+/**
+ * Probes as often as Go's sockets do, so that firewalls keep the flow. Drops a silent peer after 15
+ * minutes, about when Linux gives up on unacknowledged data (ADR 139).
+ */
+export const KEEPALIVE_DEFAULTS = { idleSeconds: 15, intervalSeconds: 15, probes: 59 } as const;
 
 export interface PlainTarget {
   readonly is: "plain";
@@ -329,6 +335,8 @@ export interface MeshTarget {
    * directly.
    */
   readonly crossNetwork?: CrossNetworkHost | undefined;
+  /** The DestinationRule's fields over the MeshConfig's. Absent: neither sets any. */
+  readonly keepalive?: KeepaliveTimes | undefined;
   /** The id of a bulk transfer that shares its connection with no other stream. */
   readonly dedicatedTo?: string | undefined;
 }

@@ -38,6 +38,7 @@ import { Networks } from "./services/networks.ts";
 import { PeerAuthentications } from "./services/peer-authentication.ts";
 import { collectServices, type PortSource, type ServiceSource } from "./services/services.ts";
 import { markHidden, SidecarScopes } from "./services/sidecar-scope.ts";
+import { keepaliveOf } from "./services/traffic-policy.ts";
 import { withNamesBelow } from "./services/wildcard-hosts.ts";
 import { compileExtAuthzProviders } from "./workloads/ext-authz.ts";
 import { withIngress } from "./workloads/ingress.ts";
@@ -169,6 +170,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
   const host = canonicalHost(input.host);
   warnAboutPublicNames(services, problems);
   const audit = sources.MeshConfig[0]?.spec.audit;
+  const keepalive = sources.MeshConfig[0]?.spec.tcpKeepalive;
   const pathNormalization = pathNormalizationOf(sources.MeshConfig);
   const selected = localWorkloads(input.host.name, sources)
     .map((workload) => rules.clientOf(workload))
@@ -268,6 +270,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       ...(rollouts.running.length === 0 ? {} : { rollouts: rollouts.running }),
       outboundPolicy,
       ...(pathNormalization === undefined ? {} : { pathNormalization }),
+      ...(keepalive && { keepalive: keepaliveOf(keepalive) }),
       ...(audit === undefined ? {} : { audit }),
       ...(dataThreads === undefined ? {} : { dataThreads }),
       ...(problems.closedParts.length === 0 ? {} : { failClosed: problems.closedParts }),

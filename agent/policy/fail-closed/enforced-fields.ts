@@ -10,8 +10,8 @@ import { SCHEMA_FIELDS } from "./schema-fields.ts";
 import type { FieldForm } from "./value-forms.ts";
 
 /**
- * MeshConfig fields that only report traffic. An agent that does not support them still enforces
- * the security settings beside them.
+ * MeshConfig fields that only report or tune traffic. An agent that does not support them still
+ * enforces the security settings beside them.
  */
 export const REPORTING_FIELDS = [
   "defaultProviders",
@@ -20,6 +20,7 @@ export const REPORTING_FIELDS = [
   "accessLogEncoding",
   "audit",
   "staging", // only servers read it
+  "tcpKeepalive",
 ];
 
 /** Maps `KIND.FIELD` to the form of its value, or to its allowed values. */

@@ -510,6 +510,15 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   "MeshConfig.outboundTrafficPolicy": {
     mode: ["ALLOW_ANY","REGISTRY_ONLY"],
   },
+  "MeshConfig": {
+    tcpKeepalive: "mapping",
+    accessLogFile: "string",
+    accessLogFormat: "string",
+    accessLogEncoding: ["TEXT","JSON"],
+    jwtIssuer: "text",
+    staging: "mapping",
+    audit: "mapping",
+  },
   "MeshConfig.pathNormalization": {
     normalization: ["DEFAULT","NONE","BASE","MERGE_SLASHES","DECODE_AND_MERGE_SLASHES","STRICT"],
   },
@@ -528,14 +537,6 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     metrics: "list",
     tracing: "list",
     accessLogging: "list",
-  },
-  "MeshConfig": {
-    accessLogFile: "string",
-    accessLogFormat: "string",
-    accessLogEncoding: ["TEXT","JSON"],
-    jwtIssuer: "text",
-    staging: "mapping",
-    audit: "mapping",
   },
   "Workload": {
     hosts: "list",

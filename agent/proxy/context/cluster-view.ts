@@ -291,7 +291,9 @@ function dialSettings(
     plain: {
       ...(speaks === undefined ? {} : { wireProtocol: speaks }),
       ...(speaks === undefined || http2 === undefined ? {} : { http2 }),
-      ...(keepalive === undefined ? {} : { keepalive }),
+      ...((keepalive ?? snapshot.keepalive) && {
+        keepalive: { ...snapshot.keepalive, ...keepalive },
+      }),
       ...(tls === undefined ? {} : { tls: { ...tls, serverName } }),
     },
   };
@@ -371,7 +373,7 @@ function meshTargetOf(
   { address, host }: Endpoint,
   mesh: MeshRoute,
   alpn: string,
-  { identity, connectTimeoutMs }: DialSettings,
+  { identity, connectTimeoutMs, plain: { keepalive } }: DialSettings,
 ): MeshTarget {
   const { serverName, tunnelTo, gateways } = mesh;
   return {
@@ -382,6 +384,7 @@ function meshTargetOf(
     serverName,
     alpn: tunnelTo === undefined ? alpn : ALPN_HBONE,
     peers: [mesh.identity],
+    ...(keepalive && { keepalive }),
     ...(tunnelTo === undefined ? {} : { tunnelTo }),
     ...(gateways === undefined || host === undefined
       ? {}

@@ -291,7 +291,8 @@ function lifetimeOf({ idleTimeout, maxConnectionDuration, tcpKeepalive }: TcpSet
 const KEEPALIVE_SECONDS_MAX = 32_767;
 const KEEPALIVE_PROBES_MAX = 127;
 
-function keepaliveOf({
+/** Unset fields stay absent, so that a DestinationRule overrides the MeshConfig field by field. */
+export function keepaliveOf({
   probes,
   time,
   interval,
