@@ -54,6 +54,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       }
       case "revoked":
         meshTls.setRevoked(message.ids);
+        streams.setRevoked(new Set(message.ids));
         send({ type: "revoked", requestId: message.requestId });
         return;
       case "snapshot":
@@ -150,6 +151,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       case "stop_moving":
       case "adopt":
       case "claimed":
+      case "release_link":
       case "dropped":
       case "lost":
         handover.handle(message);

@@ -2,7 +2,12 @@
 // relays survive upgrades and restarts.
 import type { Log } from "../base/log.ts";
 import { IGNORE } from "../base/net/net.ts";
-import { type MovedRelay, type MovedSocket, mapSockets } from "../base/net/relay-state.ts";
+import {
+  type LinkHolder,
+  type MovedRelay,
+  type MovedSocket,
+  mapSockets,
+} from "../base/net/relay-state.ts";
 import type {
   HandoverFromThread,
   HandoverToThread,
@@ -38,8 +43,9 @@ const WARN_EVERY_MS = 1_000;
 export class RelayHandover {
   readonly #config: RelayHandoverConfig;
   readonly #deps: RelayHandoverDeps;
-  readonly #claims = new Map<number, (relay: MovedRelay | undefined) => void>();
+  readonly #claims = new Map<number, (found: MovedRelay | LinkHolder) => void>();
   #mover: RelayMover | undefined;
+  #streams: MuxPool | undefined;
   #requestId = 0;
   #warnedMs = Number.NEGATIVE_INFINITY;
 
@@ -52,13 +58,14 @@ export class RelayHandover {
   begin(plane: DataPlane, streams: MuxPool): RelayMover {
     const { notifySocket } = this.#config;
     const { send } = this.#deps;
+    this.#streams = streams;
     this.#mover = new RelayMover(plane, {
       streams,
       openSocket: (socket) => this.#open(socket),
       park: (relay) => send({ type: "parked", relay: this.#withOriginalDestination(plane, relay) }),
-      claim: (key, reply) => {
+      claim: (claim, reply) => {
         this.#claims.set(++this.#requestId, reply);
-        send({ type: "claim", requestId: this.#requestId, key });
+        send({ type: "claim", requestId: this.#requestId, claim });
       },
       storeRelays: notifySocket === undefined ? undefined : this.#storeFor(plane, notifySocket),
       onLost: (reason) => this.countLost(reason, 1),
@@ -83,7 +90,12 @@ export class RelayHandover {
       case "claimed": {
         const reply = this.#claims.get(message.requestId);
         this.#claims.delete(message.requestId);
-        reply?.(message.relay);
+        reply?.(message.found);
+        return;
+      }
+      case "release_link": {
+        const holder = this.#streams?.release(message.claim) ?? "none";
+        this.#deps.send({ type: "link_released", requestId: message.requestId, holder });
         return;
       }
       case "lost":

@@ -168,3 +168,47 @@ test.each([
 test("a stalled tunnel whose mux session was killed neither spins its thread nor hangs", () => {
   for (const seed of [87, 93]) expect(run(seed, true).outcomes).not.toContain("hangs");
 });
+
+/** Breaks one established session. Both ends, or only one, may notice. */
+function breakSession({ caller, fabric, clock }: MovingMesh): void {
+  const open = caller.sessions.filter(({ isOpen, mesh }) => isOpen && mesh !== undefined);
+  const session = open[below(fabric.random, open.length)];
+  const choice = fabric.random.unit();
+  if (session === undefined) return;
+  if (choice < 0.4) session.inject({ is: "peer_resets" });
+  else session.blackHole();
+  if (choice < 0.8) session.die({ is: "failed", code: "ECONNRESET" });
+  else clock.after(2_000, () => session.isOpen && session.handler.onSilence?.(session));
+}
+
+function runWithLosses(seed: number): ReturnType<typeof setUp> {
+  const isBulk = seed % 4 === 0;
+  const { mesh, directions } = setUp(seed, isBulk);
+  const bytesMax = isBulk ? 600_000 : 6_000;
+  const { random } = mesh.fabric;
+  for (let step = 0; step < STEPS; step++) {
+    for (const direction of directions) if (random.unit() < 0.3) direction.act(random, bytesMax);
+    mesh.pass(random.unit() * 8);
+    if (random.unit() < 0.2) breakSession(mesh);
+    mesh.pass(random.unit() < 0.3 ? below(random, 2_500) : random.unit() * 10);
+  }
+  for (const direction of directions) {
+    direction.to.stream?.resume();
+    direction.end();
+    mesh.pass(random.unit() * 8);
+    if (random.unit() < 0.3) breakSession(mesh);
+  }
+  mesh.pass(60_000);
+  return { mesh, directions };
+}
+
+test("sessions that are reset or fall silent lose no byte and no connection", () => {
+  let resumed = 0;
+  for (let seed = FIRST; seed < FIRST + SEEDS; seed++) {
+    const { mesh, directions } = runWithLosses(seed);
+    const bad = directions.map(({ outcome }) => outcome).filter((outcome) => outcome !== "whole");
+    expect({ seed, bad, leftovers: mesh.leftovers }).toEqual({ seed, bad: [], leftovers: 0 });
+    resumed += mesh.caller.resumed;
+  }
+  expect(resumed).toBeGreaterThan(3 * SEEDS);
+});

@@ -19,6 +19,9 @@ export const EDIT_HEADROOM = 8192;
  */
 export const UNPROCESSED = "unprocessed";
 
+/** The errors of a dial over a path that is out. A host that refuses has responded. */
+export const UNREACHABLE: readonly string[] = ["ETIMEDOUT", "EHOSTUNREACH", "ENETUNREACH"];
+
 export type CloseReason =
   /** Both directions closed normally, and every received byte has been delivered. */
   | { readonly is: "ended" }
@@ -77,12 +80,8 @@ export interface Stream {
    * operation is in progress. Plain TCP only.
    */
   release?(mayRelease: (fd: number) => boolean): boolean;
-  /**
-   * On a TLS connection to an agent: survives an outage of 20 s, instead of failing within 3 s.
-   * `onSilence` is called at that earlier time, with the monotonic time of the peer's last sign of
-   * life.
-   */
-  tolerateLoss?(onSilence: (sinceMs: number) => void): void;
+  /** On a TLS connection to an agent: changes the silence that ends it (user-timeout.ts). */
+  setUserTimeout?(ms: number): void;
   /** On a TLS connection: write() blocks while the kernel has this many unsent bytes. */
   limitUnsent?(bytes: number): void;
   /**
@@ -153,6 +152,8 @@ export interface Stream {
   readonly mesh: MeshPeer | undefined;
   /** Set if the peer of the underlying connection was authenticated by a certificate. */
   readonly peerExpiry?: PeerExpiry | undefined;
+  /** The serial number of a mesh peer's certificate, in hex. */
+  readonly peerSerial?: string | undefined;
   /** Set if a gateway terminates the client's TLS. Computed on demand. */
   readonly tls?: TlsFacts | undefined;
   /** Set on the stream that a TLS listener hands over. It remains after the stream has closed. */
@@ -178,6 +179,11 @@ export interface StreamHandler {
    * handler must call close(), because only some transports report onClose.
    */
   onEnd(stream: Stream): void;
+  /**
+   * The peer's host has stopped responding, or the stream waits for a new session. The stream stays
+   * open and loses nothing. Mesh streams only.
+   */
+  onSilence?(stream: Stream): void;
   /** Last event. The stream is already closed. */
   onClose(stream: Stream, reason: CloseReason): void;
 }

@@ -41,6 +41,8 @@ export interface MovedLink {
   readonly hasPeerEnded: boolean;
   /** False if the move is unplanned: the connection broke, or this agent was killed. */
   readonly isAnnounced: boolean;
+  /** The secret of the link's last session, if that was reset or replaced. The peer may still use it. */
+  readonly lostSession?: string | undefined;
 }
 
 export interface MovedEnd {
@@ -49,6 +51,8 @@ export interface MovedEnd {
   readonly unsent: Uint8Array;
   /** Bytes from this end that were not relayed yet. */
   readonly unread: Uint8Array;
+  /** Links only: the last of the `sent` bytes, which the peer may lack. */
+  readonly unacked?: Uint8Array | undefined;
 }
 
 export interface MovedSide extends MovedEnd {
@@ -132,12 +136,14 @@ export const WAITS_MAX = 6;
 export const socketsOf = ({ down, up }: MovedRelay): readonly MovedSocket[] =>
   [down.end, up.end].filter((end) => end.is === "socket");
 
-export const bytesIn = ({ down, up }: MovedRelay): number =>
-  down.unsent.length + down.unread.length + up.unsent.length + up.unread.length;
+export const bytesIn = ({ down, up }: MovedRelay): number => bytesAt(down) + bytesAt(up);
+
+const bytesAt = ({ unsent, unread, unacked = NO_BYTES }: MovedEnd): number =>
+  unsent.length + unread.length + unacked.length;
 
 /** Drops the buffers of a lost relay, of which only the access record is still needed. */
 export function withoutBytes(relay: MovedRelay): MovedRelay {
-  const none = { unsent: NO_BYTES, unread: NO_BYTES };
+  const none = { unsent: NO_BYTES, unread: NO_BYTES, unacked: NO_BYTES };
   return { ...relay, down: { ...relay.down, ...none }, up: { ...relay.up, ...none } };
 }
 
@@ -157,6 +163,17 @@ export function mapSockets(
  */
 export const claimKey = (id: string, { identity, serverName }: MeshPeer): string =>
   `${id} ${identity} ${serverName}`;
+
+/** A thread's search for the link `id`. Without an id, it only looks for the thread with `lostSession`. */
+export interface LinkClaim extends Pick<MovedLink, "peer" | "lostSession"> {
+  readonly id: string | undefined;
+}
+
+/**
+ * The result of a search that yields no relay. `other_thread`: a new session can reach the link.
+ * `unreachable`: a thread or process that accepts no sessions may have it.
+ */
+export type LinkHolder = "none" | "other_thread" | "unreachable";
 
 /** Undefined if the relay is not waiting for another agent to redial. */
 export function claimKeyOf({ down: { end } }: MovedRelay): string | undefined {

@@ -329,6 +329,7 @@ export class DataThreads {
         return;
       case "parked":
       case "claim":
+      case "link_released":
       case "only_movable":
         this.#deps.onMoving?.(thread, message);
         return;

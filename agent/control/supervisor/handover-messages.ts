@@ -1,6 +1,6 @@
 // Messages between the main thread and a data thread for handing relays over to another process
 // (agent/control/upgrade/relay-moves.ts, agent/thread/relay-handover.ts).
-import type { MovedRelay } from "../../base/net/relay-state.ts";
+import type { LinkClaim, LinkHolder, MovedRelay } from "../../base/net/relay-state.ts";
 
 export type HandoverToThread =
   /** See RelayMover.moveOut(). */
@@ -9,7 +9,13 @@ export type HandoverToThread =
   | { readonly type: "stop_moving" }
   | { readonly type: "adopt"; readonly relay: MovedRelay }
   /** The reply to `claim`. */
-  | { readonly type: "claimed"; readonly requestId: number; readonly relay: MovedRelay | undefined }
+  | {
+      readonly type: "claimed";
+      readonly requestId: number;
+      readonly found: MovedRelay | LinkHolder;
+    }
+  /** See MuxPool.release(). */
+  | { readonly type: "release_link"; readonly requestId: number; readonly claim: LinkClaim }
   /** The main thread has reset this parked relay. The data thread writes its access log record. */
   | { readonly type: "dropped"; readonly relay: MovedRelay }
   /** Connections lost in the main thread, to be added to the data thread's counter. */
@@ -17,6 +23,8 @@ export type HandoverToThread =
 
 export type HandoverFromThread =
   | { readonly type: "parked"; readonly relay: MovedRelay }
-  | { readonly type: "claim"; readonly requestId: number; readonly key: string }
+  | { readonly type: "claim"; readonly requestId: number; readonly claim: LinkClaim }
+  /** The reply to `release_link`. It follows the `parked` of that relay. */
+  | { readonly type: "link_released"; readonly requestId: number; readonly holder: LinkHolder }
   /** Sent after a `drain` that spares movable relays, once only those remain open. */
   | { readonly type: "only_movable" };

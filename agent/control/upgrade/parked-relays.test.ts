@@ -13,6 +13,7 @@ function parking() {
       timers: new VirtualClock(),
       slots: { add: () => 0 },
       adopt: () => false,
+      release: () => ({ cancel() {} }),
       drop: ({ down }) => void dropped.push(down.end.peerAddress),
     },
   );

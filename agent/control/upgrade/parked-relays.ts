@@ -7,7 +7,10 @@ import type { Timer, Timers } from "../../base/clock.ts";
 import { FairSet } from "../../base/fair-set.ts";
 import {
   bytesIn,
+  claimKey,
   claimKeyOf,
+  type LinkClaim,
+  type LinkHolder,
   type MovedRelay,
   WAITS_MAX,
   waitMsOf,
@@ -19,6 +22,8 @@ export interface ParkedRelaysDeps {
   readonly slots: Pick<Slots, "add">;
   /** Gives the relay to a thread. Returns false if none is serving. */
   adopt(relay: MovedRelay): boolean;
+  /** Has all threads park that relay. `done` follows their add(), unless the result is cancelled. */
+  release(claim: LinkClaim, done: (holder: LinkHolder) => void): Timer;
   /** Resets the relay's sockets. `reason` is a label of ironmesh_connections_lost_total. */
   drop(relay: MovedRelay, reason: string): void;
 }
@@ -26,7 +31,7 @@ export interface ParkedRelaysDeps {
 /** Sends relays to the next process, and closes our descriptors of those that were sent. */
 export type PassOn = (relays: readonly MovedRelay[]) => "sent" | "full" | "failed";
 /** Returns false if the requesting thread has exited. */
-type ClaimReply = (relay: MovedRelay | undefined) => boolean;
+type ClaimReply = (found: MovedRelay | LinkHolder) => boolean;
 
 /**
  * Limit on the buffered bytes of all parked relays. Beyond it, relays of the host with the most
@@ -55,7 +60,7 @@ export class ParkedRelays {
   /** Grouped by client host. */
   readonly #all: FairSet<Parked>;
   readonly #byKey = new Map<string, Parked>();
-  readonly #claims = new Map<string, { readonly reply: ClaimReply; readonly limit: Timer }>();
+  readonly #claims = new Map<string, { readonly reply: ClaimReply; readonly waits: Timer[] }>();
   /** Per client host, the number of relays claimed while others waited. */
   readonly #progress = new Map<string, number>();
   readonly #bytesOf = new Map<string, number>();
@@ -135,17 +140,25 @@ export class ParkedRelays {
     parked.limit = this.#deps.timers.after(waitMs, check, 0);
   }
 
-  /**
-   * `reply` receives undefined if no relay has that key within CLAIM_MS. A wrong id and a wrong
-   * identity look the same.
-   */
-  claim(key: string, reply: ClaimReply): void {
-    this.#takeClaim(key)?.(undefined);
-    const limit = this.#deps.timers.after(CLAIM_MS, () => this.#takeClaim(key)?.(undefined));
-    this.#claims.set(key, { reply, limit });
+  /** `reply` is called within CLAIM_MS. A wrong id and a wrong identity look the same. */
+  claim(claim: LinkClaim, reply: ClaimReply): void {
+    const key = claimKey(claim.id ?? claim.lostSession ?? "", claim.peer);
+    const fail = (holder: LinkHolder): void => void this.#takeClaim(key)?.(holder);
+    fail("unreachable");
+    const waits = [this.#deps.timers.after(CLAIM_MS, () => fail("unreachable"))];
+    this.#claims.set(key, { reply, waits });
+    if (this.#state !== "serving") return;
     const parked = this.#byKey.get(key);
-    if (parked !== undefined && this.#state === "serving" && this.#give(parked.relay, key))
-      this.#remove(parked);
+    if (parked !== undefined) {
+      if (this.#give(parked.relay, key)) this.#remove(parked);
+      return;
+    }
+    const search = this.#deps.release(claim, (holder) => {
+      // Unless its session is lost, the relay may be about to read the peer's `pause` or FIN.
+      if (holder === "other_thread" || (holder === "none" && claim.lostSession !== undefined))
+        fail(holder);
+    });
+    waits.push(search);
   }
 
   serve(): void {
@@ -165,7 +178,7 @@ export class ParkedRelays {
   /** Fails the pending claims. Their peers retry, and reach the next process. */
   #setState(state: "holding" | PassOn): void {
     this.#state = state;
-    for (const key of [...this.#claims.keys()]) this.#takeClaim(key)?.(undefined);
+    for (const key of [...this.#claims.keys()]) this.#takeClaim(key)?.("unreachable");
   }
 
   /** Passes on every relay that can move now. */
@@ -210,7 +223,7 @@ export class ParkedRelays {
   #takeClaim(key: string): ClaimReply | undefined {
     const claim = this.#claims.get(key);
     this.#claims.delete(key);
-    claim?.limit.cancel();
+    for (const wait of claim?.waits ?? []) wait.cancel();
     return claim?.reply;
   }
 

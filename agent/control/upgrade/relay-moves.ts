@@ -3,7 +3,12 @@
 // store.
 import { type Clock, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
-import { type MovedRelay, withoutBytes } from "../../base/net/relay-state.ts";
+import {
+  type LinkClaim,
+  type LinkHolder,
+  type MovedRelay,
+  withoutBytes,
+} from "../../base/net/relay-state.ts";
 import type { Slots } from "../../base/slots.ts";
 import type { NamedDescriptor, Notifier } from "../../os/process/sd-notify.ts";
 import { FdPassing, RELAY_BATCH_FORMAT, STORED_RELAYS_NAME } from "../../os/tcp/fd-passing.ts";
@@ -50,6 +55,9 @@ export class RelayMoves {
   readonly #parked: ParkedRelays;
   readonly #ready = new WeakSet<HandoverThread>();
   readonly #lost = new Map<string, number>();
+  /** The handlers of `link_released`, by request id. */
+  readonly #releases = new Map<number, (holder: LinkHolder) => void>();
+  #releaseId = 0;
   #lazyFdPassing: FdPassing | undefined;
   #inbox: number | undefined;
   #outbox: ReturnType<FdPassing["openMailbox"]>;
@@ -70,6 +78,7 @@ export class RelayMoves {
         timers: deps.timers,
         slots: deps.slots,
         adopt: (relay) => this.#adopt(relay),
+        release: (claim, done) => this.#release(claim, done),
         drop: (relay, reason) => {
           this.#fdPassing.reset(relay);
           this.#countLost(reason, 1);
@@ -117,15 +126,29 @@ export class RelayMoves {
   onMessage(thread: HandoverThread, message: HandoverFromThread): void {
     if (message.type === "parked") this.#parked.add(message.relay);
     else if (message.type === "only_movable") this.#ready.add(thread);
+    else if (message.type === "link_released")
+      this.#releases.get(message.requestId)?.(message.holder);
     else {
       this.#readInbox();
-      this.#parked.claim(message.key, (relay) => {
+      this.#parked.claim(message.claim, (found) => {
         if (!this.#deps.threads().includes(thread)) return false;
-        if (relay !== undefined) this.#holdFor(thread, relay);
-        thread.handle.send({ type: "claimed", requestId: message.requestId, relay });
+        if (typeof found !== "string") this.#holdFor(thread, found);
+        thread.handle.send({ type: "claimed", requestId: message.requestId, found });
         return true;
       });
     }
+  }
+
+  #release(claim: LinkClaim, done: (holder: LinkHolder) => void): Timer {
+    const requestId = ++this.#releaseId;
+    const threads = this.#deps.threads().filter(({ serving }) => serving.version >= 0);
+    let repliesLeft = threads.length;
+    this.#releases.set(requestId, (holder) => {
+      if (holder !== "none") done(holder);
+      else if (--repliesLeft === 0) done(this.hasInbox ? "unreachable" : "none");
+    });
+    for (const { handle } of threads) handle.send({ type: "release_link", requestId, claim });
+    return { cancel: () => void this.#releases.delete(requestId) };
   }
 
   #nextServing(): HandoverThread | undefined {

@@ -31,6 +31,7 @@ import {
   TCP_KEEPINTVL,
   TCP_NODELAY,
   TCP_QUICKACK,
+  TCP_USER_TIMEOUT,
 } from "../sys/libc.ts";
 import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "./address.ts";
 import { ARGUMENTS_AT, type Loop } from "./loop.ts";
@@ -62,24 +63,14 @@ export function setNoDelay(loop: Loop, fd: number): void {
 }
 
 /**
- * Sets TCP keepalive to detect a dead peer on an idle connection within about 5 s. With only two
- * probes, 1 % of packet loss would end a healthy connection within an hour. For busy connections
- * see agent/os/tls/dead-peer.ts.
+ * For a connection between agents. It ends after `userTimeoutMs` of silence. Probes each second reveal
+ * silence (agent/os/tls/silence-watch.ts) and reboots much earlier.
  */
-export function setLiveness(loop: Loop, fd: number): void {
+export function setLiveness(loop: Loop, fd: number, userTimeoutMs: number): void {
   setOption(loop, fd, SOL_SOCKET, SO_KEEPALIVE, 1);
   setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, 1);
   setOption(loop, fd, SOL_TCP, TCP_KEEPINTVL, 1);
-  setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, 4);
-}
-
-/**
- * Replaces setLiveness() on a connection that carries TCP streams, which no client can retry. It
- * survives 20 s of loss, and detects a dead peer within 40 s.
- */
-export function setTolerantLiveness(loop: Loop, fd: number): void {
-  // Connections that were opened together probe at different times.
-  setProbes(loop, fd, { idleSeconds: 10 + (fd % 10), intervalSeconds: 2, probes: 10 });
+  setOption(loop, fd, SOL_TCP, TCP_USER_TIMEOUT, userTimeoutMs); // overrides TCP_KEEPCNT
 }
 
 /** close() will send RST. */

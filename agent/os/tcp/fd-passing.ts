@@ -8,6 +8,7 @@ import {
   type MovedRelay,
   type MovedSide,
   mapSockets,
+  NO_BYTES,
   socketsOf,
 } from "../../base/net/relay-state.ts";
 import { moreLibc, readCounters, resetShared, type Scratch } from "../loop/shared-socket.ts";
@@ -235,15 +236,16 @@ export class FdPassing {
  * File layout: the length of the JSON text (32 bits), the text, then all buffered bytes. The text
  * has the buffers' lengths.
  */
-type WrittenSide = Omit<MovedSide, "unsent" | "unread"> & { unsent: number; unread: number };
+type WrittenSide = Omit<MovedSide, BufferName> & Record<BufferName, number>;
+type BufferName = "unsent" | "unread" | "unacked";
 type Written = Omit<MovedRelay, "down" | "up"> & { down: WrittenSide; up: WrittenSide };
 const LENGTH_BYTES = 4;
 
 function piecesOf(relays: readonly MovedRelay[]): readonly Uint8Array[] {
   const bytes: Uint8Array[] = [];
-  const side = (one: MovedSide): WrittenSide => {
-    bytes.push(one.unsent, one.unread);
-    return { ...one, unsent: one.unsent.length, unread: one.unread.length };
+  const side = ({ unsent, unread, unacked = NO_BYTES, ...rest }: MovedSide): WrittenSide => {
+    bytes.push(unsent, unread, unacked);
+    return { ...rest, unsent: unsent.length, unread: unread.length, unacked: unacked.length };
   };
   const written = relays.map(({ slots: _, ...relay }) => ({
     ...relay,
@@ -273,6 +275,7 @@ function parseBatch(file: number, sockets: readonly number[]): MovedRelay[] | un
     ...one,
     unsent: read(one.unsent),
     unread: read(one.unread),
+    unacked: one.unacked > 0 ? read(one.unacked) : undefined,
   });
   try {
     const text = Buffer.from(read(Buffer.from(read(LENGTH_BYTES)).readUInt32BE())).toString();

@@ -15,19 +15,14 @@ import type {
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { TlsFacts, TlsParameters } from "../../base/net/tls-settings.ts";
+import { userTimeoutMsOf } from "../../base/net/user-timeout.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
 import { unackedBytes } from "../loop/shared-socket.ts";
-import {
-  localEnd,
-  localEndText,
-  setLiveness,
-  setOption,
-  setTolerantLiveness,
-} from "../loop/socket.ts";
+import { localEnd, localEndText, setLiveness, setOption } from "../loop/socket.ts";
 import { SOL_TCP, TCP_NOTSENT_LOWAT } from "../sys/libc.ts";
 import { releaseChunk } from "../sys/memory.ts";
 import { type ChainCertificate, certificateFacts, chainOf } from "./client-certificate.ts";
-import { leaveToKernel, PeerWatch, type Watched } from "./dead-peer.ts";
+import { SilenceWatch } from "./silence-watch.ts";
 
 export interface PeerCertificate {
   readonly subjectAltName?: string;
@@ -90,7 +85,7 @@ export interface Dialling {
 const NOTHING = (): void => {};
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
-export class TlsStream implements Stream, Watched {
+export class TlsStream implements Stream {
   handler: StreamHandler;
   mesh: MeshPeer | undefined;
   tlsParameters: TlsParameters | undefined;
@@ -107,8 +102,8 @@ export class TlsStream implements Stream, Watched {
   readonly #view: Buffer;
   #socket: RawSocket | undefined;
   readonly #isWatched: boolean;
-  #watch: PeerWatch | undefined;
-  #onSilence: ((sinceMs: number) => void) | undefined;
+  /** Only towards a dialled agent. */
+  #watch: SilenceWatch | undefined;
   #isOpen = false;
   #isClosed = false;
   #isPaused = false;
@@ -124,7 +119,7 @@ export class TlsStream implements Stream, Watched {
   #openStreams: Set<TlsStream> | undefined;
 
   /**
-   * Dead-peer detection applies only to agents, which respond within a second from anywhere. An
+   * Frequent probes apply only to agents, which respond within a second from anywhere. An
    * external server may be slower, so TCP's own timeouts apply.
    */
   constructor(
@@ -183,11 +178,15 @@ export class TlsStream implements Stream, Watched {
       this.peerAddress = unmapped(socket.remoteAddress);
       this.peerPort = socket.remotePort;
     }
-    if (this.#isWatched) setLiveness(this.#loop, socket.fd);
+    if (this.#isWatched) this.setUserTimeout(userTimeoutMsOf(this.dialling?.target ?? {}));
     (socket as unknown as { setNoDelay(on: boolean): void }).setNoDelay(true);
   }
   setOpen(): void {
     this.#isOpen = true;
+    if (this.dialling === undefined || this.#socket === undefined || this.#isClosed) return;
+    this.#watch = new SilenceWatch(this.#loop, this.#socket.fd, () =>
+      this.handler.onSilence?.(this),
+    );
   }
   /** Adds the stream to `streams` until it closes. */
   trackIn(streams: Set<TlsStream>): void {
@@ -302,26 +301,15 @@ export class TlsStream implements Stream, Watched {
     const socket = this.#socket;
     if (!this.#isOpen || this.#isClosed || socket === undefined) return 0;
     const from = bytes === this.#loop.arena.bytes ? this.#view : bytes;
-    if (this.#isWatched) this.#watch ??= new PeerWatch(this.#loop, socket.fd, this);
+    this.#watch?.onWrite();
     return Math.max(0, socket.write(from, start, end - start));
   }
-  onAllAcked(): void {
-    this.#watch = undefined;
-  }
-  tolerateLoss(onSilence: (sinceMs: number) => void): void {
-    this.#onSilence = onSilence;
-    if (this.isOpen && this.#socket !== undefined) setTolerantLiveness(this.#loop, this.#socket.fd);
+  setUserTimeout(ms: number): void {
+    if (!this.#isClosed && this.#socket !== undefined) setLiveness(this.#loop, this.#socket.fd, ms);
   }
   limitUnsent(bytes: number): void {
     if (this.isOpen && this.#socket !== undefined)
       setOption(this.#loop, this.#socket.fd, SOL_TCP, TCP_NOTSENT_LOWAT, bytes);
-  }
-  onPeerSilent(sinceMs: number): void {
-    if (this.#onSilence === undefined) this.fail("ETIMEDOUT");
-    else this.#onSilence(sinceMs);
-  }
-  onPeerDead(): void {
-    this.fail("ETIMEDOUT");
   }
   /** Resets the connection, and reports `code` to the handler. */
   fail(code: string): void {
@@ -357,10 +345,7 @@ export class TlsStream implements Stream, Watched {
     if (this.#isClosed) return;
     this.#setClosed();
     this.handshakeDone();
-    if (this.#watch !== undefined && this.#socket !== undefined) {
-      this.#watch.stop();
-      leaveToKernel(this.#loop, this.#socket.fd);
-    }
+    this.#watch?.stop();
     this.#socket?.end();
   }
   /**

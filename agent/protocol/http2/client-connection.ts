@@ -183,6 +183,11 @@ export class ClientConnection extends Http2Connection {
     this.emptied();
   }
 
+  onSilence(): void {
+    this.retire();
+    for (const vconn of [...this.#all]) if (vconn.isOpen) vconn.handler.onSilence?.(vconn);
+  }
+
   /** Opens no more streams. */
   retire(): void {
     if (this.isRetiring) return;

@@ -109,13 +109,9 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
   }
 
   moveOut(stream: Movable): MovedSide {
-    const { end, unsent, unread } = stream.moveOut();
-    return {
-      end,
-      unsent: concat([unsent, this.sendBuffer.unsent]),
-      unread,
-      sentBytes: this.sentBytes,
-    };
+    const moved = stream.moveOut();
+    const unsent = concat([moved.unsent, this.sendBuffer.unsent]);
+    return { ...moved, unsent, sentBytes: this.sentBytes };
   }
 
   /** See Movable.checkpoint(). */

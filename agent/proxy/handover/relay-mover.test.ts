@@ -221,7 +221,13 @@ describe("a hostile member", () => {
     mesh.caller.restart(5_000);
     mesh.pass(200);
     const hostile = dialSession(mesh, as);
-    hostile.send(muxFrame(FRAME.resume, 1, writeResume({ ...link, ...change(link) })));
+    hostile.send(
+      muxFrame(
+        FRAME.resume,
+        1,
+        writeResume({ ...link, type: "tcp", unackedBytes: 0, ...change(link) }),
+      ),
+    );
     mesh.pass(9_000);
     return { mesh, pair, reply: controlKindsIn(hostile.text)[0] };
   }
@@ -309,13 +315,13 @@ describe("a hostile member", () => {
 });
 
 describe("a reset ends", () => {
-  test("a connection whose killed agent had read unsent bytes", () => {
+  test("a connection whose killed agent had acknowledged bytes that it had not delivered", () => {
     for (const kind of ["mesh", "outsider"] as const) {
       const mesh = new MovingMesh({ network: { windowBytes: 1_000 } });
       const pair = mesh.connect(kind);
       mesh.pass(KEPT_AFTER_MS);
       pair.app.stream?.pause();
-      pair.client.send("x".repeat(20_000));
+      pair.client.send("x".repeat(200_000));
       mesh.pass(2_000);
       mesh.called.kill(100);
       mesh.pass(1_000);

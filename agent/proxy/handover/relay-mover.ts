@@ -4,13 +4,14 @@
 import type { Timer } from "../../base/clock.ts";
 import { FairSet } from "../../base/fair-set.ts";
 import type { MeshPeer, Stream } from "../../base/net/net.ts";
-import {
-  claimKey,
-  type MovedRelay,
-  type MovedSide,
-  type MovedSocket,
+import type {
+  LinkClaim,
+  LinkHolder,
+  MovedRelay,
+  MovedSide,
+  MovedSocket,
 } from "../../base/net/relay-state.ts";
-import { FRAME, type Resume } from "../../protocol/mesh/mux/frame.ts";
+import { canResume, FRAME, type FrameKind, type Resume } from "../../protocol/mesh/mux/frame.ts";
 import type { MuxPool } from "../../protocol/mesh/mux/pool.ts";
 import type { MuxStream } from "../../protocol/mesh/mux/stream.ts";
 import type { MovableConnection } from "../connection/open-connections.ts";
@@ -25,9 +26,9 @@ export interface RelayMoverDeps {
   openSocket(socket: MovedSocket): Stream;
   park(relay: MovedRelay): void;
   /**
-   * Claims the parked relay with this key. `done` is called within seconds, never synchronously.
+   * Claims a relay from the other threads. `done` is called within seconds, never synchronously.
    */
-  claim(key: string, done: (relay: MovedRelay | undefined) => void): void;
+  claim(claim: LinkClaim, done: (found: MovedRelay | LinkHolder) => void): void;
   /** Absent if no service manager stores sockets. */
   readonly storeRelays?: StoreRelays | undefined;
   /** `reason` is a label of ironmesh_connections_lost_total. */
@@ -134,17 +135,18 @@ export class RelayMover implements RelayMoves {
       return;
     }
     this.#requests.add(peerAddress, request);
-    this.#deps.claim(claimKey(resume.id, mesh as MeshPeer), (relay) => {
+    const { id, lostSession } = resume;
+    this.#deps.claim({ id, lostSession, peer: mesh as MeshPeer }, (found) => {
       this.#requests.delete(peerAddress, request);
-      if (relay === undefined) request.closeWith(FRAME.unknown);
-      else if (request.isAttached) this.#resume(relay, request, resume);
-      else this.park(relay); // the peer may retry
+      if (typeof found === "string") request.closeWith(replyTo(resume, found));
+      else if (request.isAttached) this.#resume(found, request, resume);
+      else this.park(found); // the peer may retry
     });
   }
 
-  #resume(relay: MovedRelay, request: MuxStream, { sent, received }: Resume): void {
-    const { end } = relay.down;
-    if (end.is === "link" && end.received === sent && end.sent === received) {
+  #resume(relay: MovedRelay, request: MuxStream, resume: Resume): void {
+    const { end, unacked } = relay.down;
+    if (end.is === "link" && canResume({ ...end, unackedBytes: unacked?.length ?? 0 }, resume)) {
       this.adopt(relay, request);
       return;
     }
@@ -166,9 +168,10 @@ export class RelayMover implements RelayMoves {
   /** Continues a parked relay. `request` comes from a peer whose offsets match. */
   adopt(moved: MovedRelay, request?: MuxStream): void {
     let link: MuxStream | undefined;
-    const open = ({ end, unread }: MovedSide): Stream => {
+    const open = (side: MovedSide): Stream => {
+      const { end } = side;
       if (end.is === "socket") return this.#deps.openSocket(end);
-      link = this.#deps.streams.restore(end, unread, request);
+      link = this.#deps.streams.restore(end, side, request);
       return link;
     };
     const [down, up] = [open(moved.down), open(moved.up)];
@@ -179,7 +182,7 @@ export class RelayMover implements RelayMoves {
       this.#proxy.deps.bug(error);
     }
     if (failure === undefined) {
-      link?.resumption.activate();
+      link?.resumption.activate(request?.resumeRequest);
       this.#checkpointer?.opened(true);
       return;
     }
@@ -188,4 +191,9 @@ export class RelayMover implements RelayMoves {
     this.#deps.onLost(failure);
     if (failure === "overflow") this.recordLost(moved); // a denial has its own record
   }
+}
+
+function replyTo({ id }: Resume, holder: LinkHolder): FrameKind {
+  if (id === undefined) return holder === "unreachable" ? FRAME.decline : FRAME.accept;
+  return holder === "other_thread" ? FRAME.misdirected : FRAME.unknown;
 }

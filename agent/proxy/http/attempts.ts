@@ -9,7 +9,7 @@
 //             ^---- backing off <---------|
 
 import type { LogFields } from "../../base/log.ts";
-import type { Stream } from "../../base/net/net.ts";
+import { type Stream, UNREACHABLE } from "../../base/net/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import { statusInHead } from "../../protocol/grpc.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
@@ -41,6 +41,8 @@ const NEVER = Number.POSITIVE_INFINITY;
  * refuses every time.
  */
 const REFUSALS_MAX = 2;
+/** The pause between the dials of a request that waits for an outage to end. */
+const OUTAGE_RETRY_MS = 1_000;
 
 type State = "idle" | "waiting" | "connecting" | "sent" | "backing_off";
 
@@ -50,6 +52,8 @@ export interface Requester extends Client {
   readonly isRequestDone: boolean;
   /** True if the client has half-closed or is gone, and the current request is its last. */
   readonly hasHalfClosed: boolean;
+  /** True if the client would have an open connection without the mesh, on which a request waits. */
+  readonly outlastsOutages?: boolean;
   /** Builds the upstream preamble with this client's addresses. */
   preambleFor(greetings: UpstreamPreamble | undefined): PreambleBytes | undefined;
   /**
@@ -108,6 +112,8 @@ export class Attempts implements Waiter {
    */
   #wantsNewConnection = false;
   #refusals = 0;
+  /** True if the request has left a silent endpoint, where it could have waited. */
+  #hasLeftSilent = false;
   #tryDueMs = NEVER;
   /** When the backoff, the dial or the wait for DNS ends. */
   #stepDueMs = NEVER;
@@ -130,6 +136,7 @@ export class Attempts implements Waiter {
     this.#position = -1;
     this.#wantsNewConnection = false;
     this.#refusals = 0;
+    this.#hasLeftSilent = false;
     this.#namesDueMs = NEVER;
     this.#retries.reset();
     this.#sendBuffer.retain(this.#context.config.replayBytesMax);
@@ -320,6 +327,15 @@ export class Attempts implements Waiter {
     this.#failed("connect_failure", FAILURES.connect_failure);
   }
 
+  /** Repeats an idempotent request at another endpoint. Any other request waits for its own. */
+  silent(): void {
+    const upstream = this.#upstream;
+    const { plan, state, isIdempotent } = this.#exchange;
+    if (upstream === undefined || upstream.hasResponse || state === "responding") return;
+    if (isIdempotent && plan?.cluster?.hasOtherUp(upstream.target) === true)
+      this.#hasLeftSilent = this.#failOver("host_silent") || this.#hasLeftSilent;
+  }
+
   /** Called if the connection closes before the response is complete. */
   lost(): void {
     if (this.#exchange.state === "responding") {
@@ -328,7 +344,7 @@ export class Attempts implements Waiter {
       this.#exchange.cut(FAILURES.upstream_reset);
       return;
     }
-    if (this.#failOver()) return;
+    if (this.#failOverIfUnprocessed()) return;
     const upstream = this.#upstream;
     if (upstream?.hasHalfClosed === true && !upstream.hasResponse) {
       this.#exchange.connection.hangUp();
@@ -338,7 +354,7 @@ export class Attempts implements Waiter {
     // idempotent request is then resent once on a new connection, and outlier detection does not
     // count it.
     const isSilent = upstream !== undefined && !upstream.hasResponse;
-    const wasReused = isSilent && (upstream.wasInUse || upstream.isHostDown);
+    const wasReused = isSilent && upstream.wasInUse;
     const isFirstTime = !this.#wantsNewConnection;
     if (wasReused && isFirstTime && this.#exchange.isIdempotent && this.#sendBuffer.isReplayable) {
       this.#resend();
@@ -382,7 +398,7 @@ export class Attempts implements Waiter {
    */
   retryOnStatus(status: number, isReusable: boolean): boolean {
     const { plan, grpc } = this.#exchange;
-    if (this.#failOver()) return true;
+    if (this.#failOverIfUnprocessed()) return true;
     const retry = plan?.retry;
     if (retry === undefined) return false;
     const grpcStatus = grpc.hasStatus ? statusInHead(this.#context.responseHead) : undefined;
@@ -410,16 +426,18 @@ export class Attempts implements Waiter {
    * Resends at once to another endpoint, if the destination's agent reports that the request has
    * not reached its app. Returns false otherwise, or if no endpoint is left.
    */
-  #failOver(): boolean {
-    if (this.#upstream?.stream.isUnprocessed !== true) return false;
+  #failOverIfUnprocessed(): boolean {
+    return this.#upstream?.stream.isUnprocessed === true && this.#failOver("app_unreachable");
+  }
+
+  #failOver(reason: "app_unreachable" | "host_silent"): boolean {
     const { plan } = this.#exchange;
     if (plan?.cluster === undefined || plan.pinned !== undefined) return false;
     if (!this.#sendBuffer.isReplayable) return false;
     const next = this.#retries.failOver(plan.cluster, this.#position, this.#hash);
     if (next < 0) return false;
-    if (this.#context.deps.log.isDebug)
-      this.#debug("attempt failed", { reason: "app_unreachable" });
-    this.reportLoss();
+    if (this.#context.deps.log.isDebug) this.#debug("attempt failed", { reason });
+    if (reason === "app_unreachable") this.reportLoss();
     this.drop();
     this.#sendBuffer.rewind();
     this.#exchange.onRetry(0);
@@ -459,10 +477,32 @@ export class Attempts implements Waiter {
     const retry = this.#exchange.plan?.retry;
     const wants = retry !== undefined && retriesFailure(retry, kind);
     if (wants && this.#mayRetry()) this.#backOff();
-    else {
+    else if (this.#outlastsOutage(failure)) {
+      this.#retries.forgetTried();
+      this.#attemptAfter(OUTAGE_RETRY_MS);
+    } else {
       this.#reportToPeer(kind);
       this.#exchange.fail(failure);
     }
+  }
+
+  /**
+   * True if a dial has failed in an outage that the client's own connection would survive. The agent
+   * has closed its pooled connections then, which must not cost the client its request.
+   */
+  #outlastsOutage(failure: Failure): boolean {
+    const { plan, connection } = this.#exchange;
+    const cluster = plan?.cluster;
+    if (cluster === undefined || cluster.view.limits.isConnectTimeoutSet === true) return false;
+    const code = failure === FAILURES.connect_failure ? (this.transportFailure ?? "") : "";
+    return (
+      (failure === FAILURES.connect_timeout ||
+        code === "host_down" ||
+        UNREACHABLE.includes(code)) &&
+      (connection.outlastsOutages === true || this.#hasLeftSilent) &&
+      this.#context.nowMs() < cluster.outageLimitMs &&
+      this.#sendBuffer.isReplayable
+    );
   }
 
   /**
@@ -486,9 +526,13 @@ export class Attempts implements Waiter {
     if (plan === undefined) return;
     const waitMs = this.#retries.next(plan, this.#position);
     if (this.#context.deps.log.isDebug) this.#debug("retrying a request", { waitMs });
+    this.#exchange.onRetry(waitMs);
+    this.#attemptAfter(waitMs);
+  }
+
+  #attemptAfter(waitMs: number): void {
     this.#tryDueMs = NEVER;
     this.#sendBuffer.rewind();
-    this.#exchange.onRetry(waitMs);
     this.#state = "backing_off";
     this.#stepDueMs = this.#context.nowMs() + waitMs;
     this.#exchange.armNext();

@@ -42,6 +42,8 @@ export interface RequestHandler {
   readonly forHttp2?: RequestHandler;
   /** True if it matches routes or expensive policies. Its requests may wait in the RoutingQueue. */
   readonly mayQueue?: boolean;
+  /** True if its clients would be connected to the endpoints themselves without the mesh. */
+  readonly isTransparent?: boolean;
   /** True if gRPC-Web requests are translated to gRPC. */
   readonly takesGrpcWeb?: boolean | undefined;
   /** Returns whether a request that became a tunnel would still be allowed. */

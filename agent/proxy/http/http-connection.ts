@@ -68,6 +68,11 @@ export class HttpConnection
     stream.handler = this;
   }
 
+  get outlastsOutages(): boolean {
+    const isReused = this.#requests > 1 || this.#stream.wireProtocol !== undefined;
+    return isReused && this.#handler.isTransparent === true;
+  }
+
   #borrow(): Exchange {
     this.#exchange ??= this.context.borrowExchange(this);
     return this.#exchange;

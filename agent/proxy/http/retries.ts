@@ -12,7 +12,7 @@ const ATTEMPTS_PER_PRIORITY = 2;
 
 export class Retries {
   count = 0;
-  /** Attempts that followed an unreachable app. They are not part of `count`. */
+  /** Attempts that followed an unreachable app or a silent host. They are not part of `count`. */
   failovers = 0;
   /** Positions of the cluster's targets that the next attempt should avoid. */
   tried: readonly number[] = NONE;
@@ -79,6 +79,12 @@ export class Retries {
     this.#attempted = [...this.#attempted, position];
     if (this.count % ATTEMPTS_PER_PRIORITY !== 0) return;
     this.tried = [...this.tried, ...(cluster?.withSamePriority(this.#attempted) ?? [])];
+  }
+
+  /** Makes all endpoints eligible again, and returns the retry budget. */
+  forgetTried(): void {
+    this.tried = NONE;
+    this.release();
   }
 
   /** True if all retries that the policy allows were used. */

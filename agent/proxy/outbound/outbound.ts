@@ -124,6 +124,7 @@ const NO_IDENTITY = new Uint8Array(0);
 
 class OutboundHandler implements RequestHandler {
   readonly mayQueue = true;
+  readonly isTransparent = true;
   readonly #proxy: ProxyContext;
   readonly #original: OriginalDestination;
   #client: ClientView;

@@ -193,6 +193,9 @@ export class OutboundSession extends ErrorBoundary {
   protected closed(_stream: Stream, reason: { readonly is: string; readonly code?: string }): void {
     this.#end(reason.code ?? "ended");
   }
+  onSilence(): void {
+    this.runProtected(() => this.#end("ETIMEDOUT"));
+  }
   protected abandon(): void {
     this.#end("bug");
   }

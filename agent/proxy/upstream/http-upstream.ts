@@ -11,6 +11,7 @@ import {
   type PlainTarget,
   type Stream,
 } from "../../base/net/net.ts";
+import { userTimeoutMsOf } from "../../base/net/user-timeout.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import type { CallerFamilies } from "../../observe/metrics/caller-families.ts";
 import type { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
@@ -86,6 +87,8 @@ export interface UpstreamListener {
     refused(): void;
     /** The endpoints changed before anything was sent. */
     redial(): void;
+    /** The endpoint's host has stopped responding, or gossip reports it as down. */
+    silent(): void;
   };
   readonly grpc: {
     watch(head: ResponseHead, body: BodyReader): void;
@@ -111,6 +114,7 @@ export interface UpstreamListener {
 interface Pool {
   readonly view: { readonly limits: ClusterLimits };
   readonly generation: number;
+  outageLimitMs: number;
   release(upstream: HttpUpstream, keep?: () => void): void;
   forget(upstream: HttpUpstream): void;
   releaseConnection(): void;
@@ -134,11 +138,6 @@ export class HttpUpstream extends ErrorBoundary {
   idleSinceMs = 0;
   /** See UpstreamCluster. */
   readonly generation: number;
-  /**
-   * True if the connection was abandoned because its host is down. A pending idempotent request is
-   * resent elsewhere.
-   */
-  isHostDown = false;
   readonly #body = new BodyReader(true);
   #isInBody = false;
   readonly #interim = new InterimAllowance();
@@ -240,21 +239,22 @@ export class HttpUpstream extends ErrorBoundary {
     this.stream.resume();
   }
 
-  /**
-   * Called if the host is down while others are up. Closes an idle connection, aborts a dial, and
-   * resends an idempotent request that has no response yet. A response in progress continues,
-   * because gossip may be wrong about the host.
-   */
+  /** Called if the host is down while others are up. */
   hostDown(): void {
-    const { exchange } = this;
-    if (exchange === undefined) {
-      this.cluster.forget(this);
-      this.close();
-    } else if (!this.isConnected) exchange.attempts.connectFailed("host_down");
-    else if (exchange.state !== "responding" && exchange.isIdempotent && !this.hasResponse) {
-      this.isHostDown = true;
-      exchange.attempts.lost();
-    }
+    if (this.isConnected) this.onSilence();
+    else this.exchange?.attempts.connectFailed("host_down");
+  }
+
+  /** Closes a pooled connection. A request continues, unless it can be repeated elsewhere. */
+  onSilence(): void {
+    this.runProtected(() => {
+      this.cluster.outageLimitMs = this.context.nowMs() + userTimeoutMsOf(this.#dialled);
+      if (this.exchange !== undefined) this.exchange.attempts.silent();
+      else if (this.target.idle.includes(this)) {
+        this.cluster.forget(this);
+        this.close();
+      }
+    });
   }
 
   /** Redials if the endpoint moved or was removed, because a pending dial would only time out. */

@@ -36,6 +36,8 @@ export class UpstreamCluster {
    * after their current request.
    */
   generation = 0;
+  /** When the last connection that fell silent would time out, on the monotonic clock. */
+  outageLimitMs = Number.NEGATIVE_INFINITY;
   readonly #context: ThreadContext;
   readonly #waiters: Waiter[] = [];
   readonly #sweep: Deadline;
@@ -295,7 +297,7 @@ export class UpstreamCluster {
 
   /** True if the target's host is down and another endpoint's host is up. */
   shouldFailOver(target: Target): boolean {
-    return isDown(this.#context.deps.slots, target.endpoint) && this.#hasOtherUp(target);
+    return isDown(this.#context.deps.slots, target.endpoint) && this.hasOtherUp(target);
   }
 
   /** True if the target's host is down and the cluster closes connections in that case. */
@@ -315,7 +317,7 @@ export class UpstreamCluster {
   }
 
   /** Without another live endpoint, abandoning a connection gains nothing. */
-  #hasOtherUp(target: Target): boolean {
+  hasOtherUp(target: Target): boolean {
     const { slots } = this.#context.deps;
     return this.view.targets.some((one) => one !== target && !isDown(slots, one.endpoint));
   }

@@ -226,10 +226,9 @@ export interface FixtureOptions {
   };
 }
 
-const STAYING: Omit<RelayMoverDeps, "streams"> = {
+const STAYING: Omit<RelayMoverDeps, "streams" | "claim"> = {
   openSocket: () => fail("a relay came to a process that parks none"),
   park: () => fail("a relay was parked without a process"),
-  claim: () => {},
   onLost: () => {},
 };
 const fail = (message: string): never => {
@@ -348,7 +347,11 @@ export class Host {
       },
       options.filters,
     );
-    this.mover = new RelayMover(this.plane, { ...(process ?? STAYING), streams: this.streams });
+    this.mover = new RelayMover(this.plane, {
+      claim: (_, done) => void fabric.clock.after(0, () => done("none")),
+      ...(process ?? STAYING),
+      streams: this.streams,
+    });
   }
 
   /** Signatures are verified on another thread, in real time. Resolves when the data plane has all pending verdicts. */

@@ -8,7 +8,13 @@ import {
   type OriginalDestination,
   type Stream,
 } from "../../../agent/base/net/net.ts";
-import { catchUp, type MovedRelay, socketsOf } from "../../../agent/base/net/relay-state.ts";
+import {
+  catchUp,
+  type LinkClaim,
+  type LinkHolder,
+  type MovedRelay,
+  socketsOf,
+} from "../../../agent/base/net/relay-state.ts";
 import { SharedSlots } from "../../../agent/base/slots.ts";
 import { ParkedRelays } from "../../../agent/control/upgrade/parked-relays.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
@@ -43,6 +49,7 @@ class AgentProcess {
           this.post(() => this.anyThread.mover?.adopt(relay));
           return true;
         },
+        release: (claim, done) => this.#release(claim, done),
         drop: (relay, reason) => {
           host.drop(relay, reason);
           this.post(() => this.threads[0]?.mover?.recordLost(relay));
@@ -56,6 +63,21 @@ class AgentProcess {
     );
     for (const { plane } of this.threads) plane.swap(host.snapshot);
     this.parked.serve();
+  }
+
+  /** Mirrors RelayMoves. */
+  #release(claim: LinkClaim, done: (holder: LinkHolder) => void) {
+    let isWanted = true;
+    this.post(() => {
+      const holders = this.threads.map(({ streams }) => streams.release(claim));
+      const fallback = this.#host.isSettled ? "none" : "unreachable";
+      this.post(() => isWanted && done(holders.find((holder) => holder !== "none") ?? fallback));
+    });
+    return {
+      cancel: () => {
+        isWanted = false;
+      },
+    };
   }
 
   #deps(): NonNullable<FixtureOptions["process"]> {
@@ -91,6 +113,7 @@ class AgentProcess {
         if (this.#isDead) return new MemoryStream(fabric, network, IGNORE);
         const dialled = network.dial(target, handler);
         if (target.is === "mesh" && target.dedicatedTo !== undefined) this.#host.dedicatedDials++;
+        if (target.is === "mesh") this.#host.sessions.push(dialled);
         if (target.is === "mesh") return this.track(dialled);
         const socket = this.own(this.#host.open(dialled));
         socket.handler = handler;
@@ -128,7 +151,7 @@ class AgentProcess {
   die(): void {
     this.#isDead = true;
     for (const stream of this.#streams)
-      if (!(stream instanceof MovableSocket)) stream.reset();
+      if (!(stream instanceof MovableSocket)) stream.close();
       else if (stream.isOpen) stream.letGo();
   }
 }
@@ -145,6 +168,8 @@ export class MovingHost {
   readonly bugs: unknown[] = [];
   readonly sockets: KernelSocket[] = [];
   readonly store = new Set<readonly MovedRelay[]>();
+  /** The connections of all dialled sessions. */
+  readonly sessions: MemoryStream[] = [];
   readonly lost: string[] = [];
   /** Every process that this host has ever started. */
   readonly processes: AgentProcess[] = [];

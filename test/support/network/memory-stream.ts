@@ -20,8 +20,6 @@ export class MemoryStream implements Stream {
   mesh: MeshPeer | undefined;
   peerExpiry: Stream["peerExpiry"];
   isOpen = true;
-  /** Set by tolerateLoss(). A test calls it. */
-  onSilence: ((sinceMs: number) => void) | undefined;
   readonly #fabric: MemoryFabric;
   readonly #network: MemoryNetwork;
   #peer: MemoryStream | undefined;
@@ -94,10 +92,6 @@ export class MemoryStream implements Stream {
 
   get hasUnread(): boolean {
     return this.#inboxBytes > 0 || (this.#peerEnded && !this.#deliveredEnd);
-  }
-
-  tolerateLoss(onSilence: (sinceMs: number) => void): void {
-    this.onSilence = onSilence;
   }
 
   pause(): void {
@@ -174,6 +168,17 @@ export class MemoryStream implements Stream {
     } else if (fault.is === "peer_resets") peer.reset();
     else if (fault.is === "peer_ends") peer.endWrite();
     else if (fault.is === "peer_falls_silent") peer.#stopTraffic();
+  }
+
+  /** Drops all packets of this connection from now on, including resets. */
+  blackHole(): void {
+    for (const end of [this, this.#peer as MemoryStream]) {
+      end.#inbox = [];
+      end.#inboxBytes = 0;
+      end.#peerEnded = false;
+      end.#peer = new MemoryStream(this.#fabric, this.#network, end.handler);
+      end.#peer.die = () => {};
+    }
   }
 
   #stopTraffic(): void {

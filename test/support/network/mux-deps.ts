@@ -1,6 +1,7 @@
 // Default dependencies of a MuxPool in tests.
 import type { Clock, Timers } from "../../../agent/base/clock.ts";
 import type { Network } from "../../../agent/base/net/net.ts";
+import { FRAME } from "../../../agent/protocol/mesh/mux/frame.ts";
 import type { MuxPoolDeps } from "../../../agent/protocol/mesh/mux/pool.ts";
 import { STAGE_BYTES } from "../../../agent/protocol/mesh/mux/receiver.ts";
 import { TestWindowBudget } from "../base/window-budget.ts";
@@ -19,7 +20,8 @@ export const muxDeps = (network: Network, clock: Pick<Clock, "nowMs"> & Timers):
   boundSource: () => undefined,
   refuse: (stream) => stream.reset(),
   onStream: (stream) => stream.reset(),
-  onResumeRequest: (request) => request.reset(),
+  onResumeRequest: (request, { id }) =>
+    request.closeWith(id === undefined ? FRAME.accept : FRAME.unknown),
   onRetiring() {},
   onTruncated() {},
   onResumed() {},

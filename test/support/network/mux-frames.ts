@@ -28,13 +28,13 @@ export function muxFrame(
 export const openFrame = (stream: number, type: StreamType): Uint8Array =>
   muxFrame(FRAME.open, stream, STREAM_TYPES.indexOf(type));
 
-/** The kinds of the control frames in an accepting agent's output. */
+/** The kinds of the control frames in an accepting agent's output, without `ack`. */
 export function controlKindsIn(text: string): FrameKind[] {
   const kinds: FrameKind[] = [];
   const reader = new FrameReader("acceptor", {
     onDataFrame() {},
     onPayload() {},
-    onFrame: ({ kind }) => kinds.push(kind),
+    onFrame: ({ kind }) => kind === FRAME.ack || kinds.push(kind),
   });
   reader.read(bytesOf(text), 0, text.length);
   return kinds;

@@ -42,8 +42,9 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
   const random = new SeededRandom(seed);
   const fabric = new MemoryFabric({ splits }, { clock, random });
   const events: string[] = [];
-  const budget = new TestWindowBudget();
-  const streamsOf = (network: Network): MuxPool =>
+  const clientBudget = new TestWindowBudget();
+  const serverBudget = new TestWindowBudget();
+  const streamsOf = (budget: TestWindowBudget, network: Network): MuxPool =>
     new MuxPool(
       { ...CONFIG, acceptedMax },
       {
@@ -63,7 +64,7 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
   const network = fabric.host("10.0.0.1");
   /** The dialling ends of the sessions. */
   const dialled: MemoryStream[] = [];
-  const client = streamsOf({
+  const client = streamsOf(clientBudget, {
     scratch: network.scratch,
     dial: (target, handler) => {
       const connection = network.dial(target, handler);
@@ -71,7 +72,7 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
       return connection;
     },
   });
-  const accepting = streamsOf(server);
+  const accepting = streamsOf(serverBudget, server);
   const sessions: Stream[] = [];
   const others: Stream[] = [];
   let onStream: (stream: Stream) => void = () => {};
@@ -86,7 +87,8 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
   listen();
   return {
     fabric,
-    budget,
+    budget: serverBudget,
+    clientBudget,
     listen,
     clock,
     random,

@@ -7,6 +7,7 @@ import {
   FRAME,
   type FrameKind,
   type Role,
+  readSecret,
   readWord,
   resumeIdOf,
   SECRET_BYTES,
@@ -124,7 +125,11 @@ export class RandomMuxPeer {
   }
 
   #track(session: Session, id: number, resumed?: PeerStream["link"]): PeerStream {
-    const link = resumed ?? { id: resumeIdOf(session.secret, id), sent: 0, received: 0 };
+    const link = resumed ?? {
+      id: resumeIdOf(readSecret(session.secret, 0), id),
+      sent: 0,
+      received: 0,
+    };
     const stream = { session, id, link, isResumed: resumed !== undefined };
     this.#streams.push(stream);
     return stream;
@@ -133,7 +138,9 @@ export class RandomMuxPeer {
   /** Usually replies as the protocol requires. */
   #reply(stream: PeerStream, kind: FrameKind): void {
     if (this.#random.unit() < 0.15) return;
-    if (kind === FRAME.open || kind === FRAME.resume || (kind === FRAME.accept && stream.isResumed))
+    if (kind === FRAME.resume)
+      stream.session.connection.send(muxFrame(FRAME.resumed, stream.id, 0));
+    else if (kind === FRAME.open || (kind === FRAME.resumed && stream.isResumed))
       this.#send(stream, FRAME.accept);
     else if (kind === FRAME.ping) this.#send(stream, FRAME.pong);
     else if (kind === pause || kind === FRAME.isolate) {
@@ -149,7 +156,9 @@ export class RandomMuxPeer {
     else if (kind === FRAME.resume) {
       const session = this.#sessions.at(-1) as Session;
       const { id, link } = this.#track(session, ++session.lastId, stream.link);
-      session.connection.send(muxFrame(kind, id, writeResume(link)));
+      const lostSession = this.#random.unit() < 0.3 ? readSecret(secret, 0) : undefined;
+      const resume = { ...link, type: "tcp", unackedBytes: count, lostSession } as const;
+      session.connection.send(muxFrame(kind, id, writeResume(resume)));
     } else if (kind === credit || kind === release || kind === FRAME.open)
       connection.send(muxFrame(kind, stream.id, count));
     else if (kind === FRAME.secret) connection.send(muxFrame(kind, 0, secret));

@@ -80,6 +80,7 @@ export class TunnelledTls extends TlsStream {
       outward.discard();
       inward.end();
     });
+    mesh.handler.onSilence = () => this.handler.onSilence?.(this);
     pair.handler = handlerOf(outward, inward, () => {
       inward.discard();
       outward.end();

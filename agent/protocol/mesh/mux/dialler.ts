@@ -2,6 +2,7 @@
 // session belongs to one pair of identities and one target, so streams share only with their equals.
 import type { Timer } from "../../../base/clock.ts";
 import type { MeshTarget, Network } from "../../../base/net/net.ts";
+import { userTimeoutMsOf } from "../../../base/net/user-timeout.ts";
 import { MuxSession, type MuxSessionDeps, type MuxSessionEvents } from "./session.ts";
 import type { MuxStream } from "./stream.ts";
 
@@ -60,7 +61,8 @@ export class MuxDialler {
 
   /** Adds the stream to a session, and returns that session. */
   add(stream: MuxStream, target: MeshTarget): MuxSession {
-    const session = this.#sessionIn(this.#groupFor(target, stream.type === "tcp"));
+    const { type } = stream.resumeRequest ?? stream;
+    const session = this.#sessionIn(this.#groupFor(target, type === "tcp"));
     if (session.streamCount === 0 && !session.isConnecting) this.#expireAfter(session, undefined);
     session.add(stream);
     return session;
@@ -89,11 +91,11 @@ export class MuxDialler {
     }
   }
 
-  /** TCP has sessions of its own, because they tolerate longer outages. */
+  /** TCP has sessions of its own, so that its transfers delay no requests. */
   #groupFor(target: MeshTarget, isTcp: boolean): Group {
     const { as, address, port, serverName, peers } = target;
     const source = this.#deps.boundSource(target);
-    const key = `${target.dedicatedTo ?? isTcp} ${source} ${as} ${address} ${port} ${serverName} ${peers.join(" ")}`;
+    const key = `${target.dedicatedTo ?? isTcp} ${source} ${as} ${address} ${port} ${serverName} ${userTimeoutMsOf(target)} ${peers.join(" ")}`;
     for (const old of this.#groups.get(key)?.sessions.filter((one) => one.isExpiring) ?? [])
       old.retire();
     let group = this.#groups.get(key);
@@ -179,8 +181,14 @@ export class MuxDialler {
 
   /** At the timeout a session is retired, or reset if it is closing. */
   #expireAfter(session: MuxSession, ms: number | undefined): void {
-    const expire = (): void =>
-      session.retirement === "none" || session.isConnecting ? session.retire() : session.reset();
+    const expire = (): void => {
+      if (session.isConnecting) {
+        session.retire();
+        session.failResumeRequests();
+      } else if (session.retirement === "none") session.retire();
+      else if (session.isDelivering) this.#expireAfter(session, ms);
+      else session.reset();
+    };
     this.sessions.get(session)?.cancel();
     this.sessions.set(session, ms === undefined ? undefined : this.#deps.timers.after(ms, expire));
   }

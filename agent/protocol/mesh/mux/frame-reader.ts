@@ -19,6 +19,8 @@ export interface FrameEvents {
 }
 
 export class FrameReader {
+  /** The bytes of all whole frames since the owner last cleared this. */
+  wholeBytes = 0;
   readonly #events: FrameEvents;
   readonly #sender: Role;
   readonly #frame: Frame = { length: 0, kind: FRAME.data, stream: 0 };
@@ -58,6 +60,7 @@ export class FrameReader {
   #pass(bytes: Uint8Array, at: number, end: number): number {
     const until = Math.min(end, at + this.#payloadLeft);
     this.#payloadLeft -= until - at;
+    if (this.#payloadLeft === 0) this.wholeBytes += FRAME_HEADER_BYTES + this.#frame.length;
     this.#events.onPayload(bytes, at, until);
     return until;
   }
@@ -89,13 +92,18 @@ export class FrameReader {
     const frame = this.#frame;
     if (this.#payloadLeft > 0) {
       this.#payloadLeft = 0;
-      this.#events.onFrame(frame, bytes, at);
+      this.#onControlFrame(bytes, at);
       return true;
     }
     if (!readFrameHeader(bytes, at, frame, this.#sender)) return false;
     this.#payloadLeft = frame.length;
     if (frame.kind === FRAME.data) this.#events.onDataFrame(frame.stream, frame.length);
-    else if (frame.length === 0) this.#events.onFrame(frame, bytes, at);
+    else if (frame.length === 0) this.#onControlFrame(bytes, at);
     return true;
+  }
+
+  #onControlFrame(bytes: Uint8Array, at: number): void {
+    this.wholeBytes += FRAME_HEADER_BYTES + this.#frame.length;
+    this.#events.onFrame(this.#frame, bytes, at);
   }
 }

@@ -1,6 +1,7 @@
 // Tests how a session limits the kernel's queue.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../../test/support/base/virtual-clock.ts";
+import { TestWindowBudget } from "../../../../test/support/base/window-budget.ts";
 import type { Stream } from "../../../base/net/net.ts";
 import { FrameWriter } from "./frame-writer.ts";
 
@@ -13,9 +14,13 @@ function blockingLink() {
     clock,
     soon: (task) => void clock.after(0, task),
     onOverflow() {},
+    beforeFlush() {},
+    budget: new TestWindowBudget(),
+    freeChunks: [],
   });
   let [room, limit] = [0, 0];
   const connection: Partial<Stream> = {
+    peerAddress: "10.0.0.2",
     write(_, start, end) {
       const count = Math.min(room, end - start);
       room -= count;
@@ -35,6 +40,7 @@ function blockingLink() {
   const limitAt = (bytesPerMs: number, hasSmallWrites: boolean): number => {
     for (let i = 0; i < 100; i++) {
       room = 10 * bytesPerMs;
+      writer.onAck(writer.output.inFlightBytes);
       writer.proceed();
       writer.writeData(bulk, BULK, 0, BULK.length);
       clock.pass(10);

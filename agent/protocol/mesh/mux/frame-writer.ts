@@ -18,6 +18,7 @@ import {
   writeFrameHeader,
   writeWord,
 } from "./frame.ts";
+import { OutputBuffer, type OutputBufferDeps } from "./output-buffer.ts";
 
 /** One TLS record's worth is flushed at once, so that the peer can start while we continue. */
 const FLUSH_BYTES = 16_384;
@@ -48,11 +49,13 @@ export interface WritingStream {
   onDelayedOther(): void;
 }
 
-export interface FrameWriterDeps {
+export interface FrameWriterDeps extends OutputBufferDeps {
   readonly clock: Pick<Clock, "nowMs">;
   soon(task: () => void): void;
   /** The peer must be disconnected. Never called during a call from a stream's owner. */
   onOverflow(): void;
+  /** Called before the write at the end of a loop iteration. It may add control frames. */
+  beforeFlush(): void;
 }
 
 export class FrameWriter {
@@ -60,6 +63,7 @@ export class FrameWriter {
   isBlocked = false;
   /** In the order of their turns. */
   readonly waiting = new Set<WritingStream>();
+  readonly output: OutputBuffer;
   readonly #deps: FrameWriterDeps;
   /** Undefined before the connection has opened, and after it has closed. */
   #connection: Stream | undefined;
@@ -74,26 +78,28 @@ export class FrameWriter {
   #unsentBytesMax = UNSENT_BYTES;
   #frameBytes = PAYLOAD_BYTES_MAX;
   #yieldUntilMs = 0;
-  #out: Uint8Array = NO_BYTES;
-  #start = 0;
-  #end = 0;
+  /** The bytes that were added since the connection last accepted everything. */
+  #batchBytes = 0;
   #isFlushDue = false;
   readonly #flushTask = (): void => {
+    if (this.#batchBytes > 0) this.#deps.beforeFlush();
     this.#isFlushDue = false;
     if (!this.isBlocked) this.#flush();
   };
 
   constructor(deps: FrameWriterDeps) {
     this.#deps = deps;
+    this.output = new OutputBuffer(deps);
   }
 
   open(connection: Stream): void {
     this.#connection = connection;
+    this.output.peer = connection.peerAddress;
     connection.limitUnsent?.(UNSENT_BYTES);
   }
 
   get hasUnsent(): boolean {
-    return this.#end > 0;
+    return this.#batchBytes > 0;
   }
 
   /** Returns how many of bytes[start..end) were accepted. If not all, writable() follows. */
@@ -105,10 +111,10 @@ export class FrameWriter {
     let at = start;
     while (at < end && this.#accepts(end - at)) {
       const length = Math.min(end - at, this.#frameBytes);
-      const to = this.#append(FRAME.data, stream.id, length); // this may replace #out
-      copyBytes(bytes, at, at + length, this.#out, to);
+      const to = this.#append(FRAME.data, stream.id, length); // this may replace output.bytes
+      copyBytes(bytes, at, at + length, this.output.bytes, to);
       at += length;
-      if (this.isBlocked || this.#end < Math.min(FLUSH_BYTES, this.#frameBytes)) continue;
+      if (this.isBlocked || this.#batchBytes < Math.min(FLUSH_BYTES, this.#frameBytes)) continue;
       if (length > SMALL_WRITE_BYTES) this.#blockedBy = stream;
       this.#flush();
     }
@@ -152,8 +158,8 @@ export class FrameWriter {
   }
 
   #accepts(bytes: number): boolean {
-    if (this.#connection === undefined) return false;
-    return !this.isBlocked || (bytes <= SMALL_WRITE_BYTES && this.#end < DATA_BYTES_MAX);
+    if (this.#connection === undefined || this.output.isFull) return false;
+    return !this.isBlocked || (bytes <= SMALL_WRITE_BYTES && this.#batchBytes < DATA_BYTES_MAX);
   }
 
   /** A number is sent as a word. */
@@ -161,9 +167,9 @@ export class FrameWriter {
     if (this.#connection === undefined) return;
     const isWord = typeof payload === "number";
     const at = this.#append(kind, stream, isWord ? WORD_BYTES : payload.length);
-    if (isWord) writeWord(this.#out, at, payload);
-    else if (payload.length > 0) this.#out.set(payload, at);
-    if (this.#end <= OUT_BYTES_MAX) return;
+    if (isWord) writeWord(this.output.bytes, at, payload);
+    else if (payload.length > 0) this.output.bytes.set(payload, at);
+    if (this.#batchBytes <= OUT_BYTES_MAX && !this.output.hasOverflowed) return;
     this.close();
     this.#deps.soon(() => this.#deps.onOverflow());
   }
@@ -172,32 +178,30 @@ export class FrameWriter {
   proceed(): void {
     this.#flush();
     for (const stream of this.waiting) {
-      if (this.isBlocked || this.#connection === undefined) return;
+      if (this.isBlocked || this.output.isFull || this.#connection === undefined) return;
       this.waiting.delete(stream);
       stream.writable();
     }
   }
 
-  /** Frees the buffer if it is empty. */
-  releaseMemory(): void {
-    if (this.#end === 0) this.#out = NO_BYTES;
+  /** Returns false if the peer acknowledges more than was sent. */
+  onAck(bytes: number): boolean {
+    if (this.output.isFull) this.#deps.soon(() => this.proceed());
+    return this.output.acknowledge(bytes);
   }
 
   /** Discards the output. Later frames are ignored. */
   close(): void {
     this.#connection = undefined;
-    this.#start = 0;
-    this.#end = 0;
-    this.releaseMemory();
+    this.#batchBytes = 0;
+    this.output.clear();
   }
 
   /** Writes a frame header, reserves room for the payload, and returns the payload's offset. */
   #append(kind: FrameKind, stream: number, length: number): number {
-    const at = this.#end;
-    const end = at + FRAME_HEADER_BYTES + length;
-    if (end > this.#out.length) this.#grow(end);
-    writeFrameHeader(this.#out, at, { length, kind, stream });
-    this.#end = end;
+    const at = this.output.append(FRAME_HEADER_BYTES + length);
+    writeFrameHeader(this.output.bytes, at, { length, kind, stream });
+    this.#batchBytes += FRAME_HEADER_BYTES + length;
     if (!this.#isFlushDue && !this.isBlocked) {
       this.#isFlushDue = true;
       this.#deps.soon(this.#flushTask);
@@ -205,24 +209,18 @@ export class FrameWriter {
     return at + FRAME_HEADER_BYTES;
   }
 
-  #grow(bytes: number): void {
-    const larger = new Uint8Array(Math.max(1_024, bytes + (bytes >> 1)));
-    larger.set(this.#out.subarray(0, this.#end));
-    this.#out = larger;
-  }
-
   #flush(): void {
-    if (this.#connection === undefined || this.#end === 0) return;
-    const written = this.#connection.write(this.#out, this.#start, this.#end);
-    this.#start += written;
+    if (this.#connection === undefined || this.#batchBytes === 0) return;
+    const { output } = this;
+    const written = this.#connection.write(output.bytes, output.start, output.end);
+    output.start += written;
     this.#intervalBytes += written;
-    this.isBlocked = this.#start < this.#end;
+    this.isBlocked = output.start < output.end;
     if (this.isBlocked) {
       this.#measureRate();
       return;
     }
     this.#blockedBy = undefined;
-    this.#start = 0;
-    this.#end = 0;
+    this.#batchBytes = 0;
   }
 }

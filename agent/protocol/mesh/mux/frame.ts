@@ -19,7 +19,7 @@ export const FRAME = {
   end: 3,
   /** Aborts both directions. */
   reset: 4,
-  /** The reply to `resume`, and to `open` for TCP. The dialling end confirms a resumption with it. */
+  /** The reply to `replace`, and to `open` for TCP. The dialling end confirms a resumption with it. */
   accept: 5,
 
   /** Payload: further bytes that the receiver of this frame may send, as a word. */
@@ -37,11 +37,11 @@ export const FRAME = {
   ping: 11,
   pong: 12,
 
-  /** The sender's socket outlives its process, so wait for a resumption if the session is reset. */
+  /** The sender's socket outlives its process, so wait for a resumption if that process exits. */
   checkpointed: 13,
   /** The stream leaves this session. The reply is `pause` or `decline`. */
   pause: 14,
-  /** The reply to `pause` or `resume`: try again later. */
+  /** The reply to `pause`, `resume` or `replace`: try again later. */
   decline: 15,
   /** Like `open`, for a stream that has left another session. Payload: see writeResume(). */
   resume: 16,
@@ -66,6 +66,17 @@ export const FRAME = {
   timingRequest: 24,
   /** Precedes the final response head. Payload: see writeTiming(). */
   timing: 25,
+
+  /** Payload: the bytes of all whole frames that were read since the last `ack`, as a word. */
+  ack: 26,
+  /** The reply to `resume`. Payload: the number of last bytes to send again, as a word. */
+  resumed: 27,
+  /** The reply to `resume` if another thread has the stream: try a new session. */
+  misdirected: 28,
+  /** Like `open`. Asks whether a silent session's streams could resume. Payload: its secret. */
+  replace: 29,
+  /** Payload: the seconds of silence that end this session, as a word. Compare RFC 5482. */
+  userTimeout: 32,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 
@@ -78,7 +89,8 @@ export const PAYLOAD_BYTES_MAX = 65_536;
 export const WORD_BYTES = 4;
 export const SECRET_BYTES = 16;
 const TOKEN_BYTES = SECRET_BYTES + WORD_BYTES;
-export const RESUME_BYTES = TOKEN_BYTES + 16;
+const LOST_SESSION_AT = TOKEN_BYTES + 16 + 2 * WORD_BYTES;
+export const RESUME_BYTES = LOST_SESSION_AT + SECRET_BYTES;
 const TIMING_BYTES = PHASES.length * WORD_BYTES;
 /** The initial flow control window of each direction. A resumed stream starts without credit. */
 export const WINDOW_BYTES = 262_144;
@@ -121,6 +133,11 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.sessionPong]: { isOfSession: true },
   [FRAME.timingRequest]: { from: "dialler" },
   [FRAME.timing]: { bytes: TIMING_BYTES, from: "acceptor" },
+  [FRAME.ack]: { bytes: WORD_BYTES, isOfSession: true },
+  [FRAME.resumed]: { bytes: WORD_BYTES, from: "acceptor" },
+  [FRAME.misdirected]: { from: "acceptor" },
+  [FRAME.replace]: { bytes: SECRET_BYTES, from: "dialler" },
+  [FRAME.userTimeout]: { bytes: WORD_BYTES, from: "dialler", isOfSession: true },
 };
 
 export interface Frame {
@@ -165,32 +182,75 @@ export function readFrameHeader(
 
 /** A request to resume a stream. The offsets count payload bytes, as the dialling end sees them. */
 export interface Resume {
-  /** See resumeIdOf(). */
-  readonly id: string;
+  /** See resumeIdOf(). Undefined for `replace`, which only names `lostSession`. */
+  readonly id: string | undefined;
+  readonly type: StreamType;
   readonly sent: number;
   readonly received: number;
+  /** The dialling end can send this many of its last bytes again. */
+  readonly unackedBytes: number;
+  /** See MovedLink. */
+  readonly lostSession?: string | undefined;
+}
+
+export const replaceRequest = (lostSession: string): Resume => ({
+  id: undefined,
+  type: "tcp",
+  sent: 0,
+  received: 0,
+  unackedBytes: 0,
+  lostSession,
+});
+
+/** True if each end still has all the bytes that the other lacks. `own` is the accepting end. */
+export function canResume(
+  own: Pick<Resume, "sent" | "received" | "unackedBytes">,
+  peer: Resume,
+): boolean {
+  const covers = (sender: typeof own, { received }: typeof own): boolean =>
+    received <= sender.sent && received >= sender.sent - sender.unackedBytes;
+  return covers(own, peer) && covers(peer, own);
 }
 
 /** Identifies a stream in all its sessions: the secret of the first one, and its id there, in hex. */
-export const resumeIdOf = (secret: Uint8Array, stream: number): string =>
-  Buffer.from(secret).toString("hex") + stream.toString(16).padStart(2 * WORD_BYTES, "0");
+export const resumeIdOf = (secret: string, stream: number): string =>
+  secret + stream.toString(16).padStart(2 * WORD_BYTES, "0");
 
-/** Encodes the id (20 bytes), the bytes sent (64 bits) and the bytes received (64 bits). */
-export function writeResume({ id, sent, received }: Resume): Uint8Array {
+export const streamIdIn = (resumeId: string): number =>
+  Number.parseInt(resumeId.slice(2 * SECRET_BYTES), 16);
+
+/** Returns SECRET_BYTES bytes in hex. */
+export const readSecret = (bytes: Uint8Array, at: number): string =>
+  Buffer.from(bytes.subarray(at, at + SECRET_BYTES)).toString("hex");
+
+/**
+ * Encodes the id (20 bytes), the bytes sent and received (64 bits each), the unacknowledged bytes
+ * and the type (a word each), and the lost session's secret or zeros.
+ */
+export function writeResume(resume: Resume): Uint8Array {
   const payload = Buffer.alloc(RESUME_BYTES);
-  payload.write(id, "hex");
-  payload.writeBigUInt64BE(BigInt(sent), TOKEN_BYTES);
-  payload.writeBigUInt64BE(BigInt(received), TOKEN_BYTES + 8);
+  payload.write(resume.id ?? "", "hex");
+  payload.writeBigUInt64BE(BigInt(resume.sent), TOKEN_BYTES);
+  payload.writeBigUInt64BE(BigInt(resume.received), TOKEN_BYTES + 8);
+  writeWord(payload, TOKEN_BYTES + 16, resume.unackedBytes);
+  writeWord(payload, TOKEN_BYTES + 20, STREAM_TYPES.indexOf(resume.type));
+  payload.write(resume.lostSession ?? "", LOST_SESSION_AT, "hex");
   return payload;
 }
 
-/** The offsets are only compared with the stream's own, so any value is safe. */
-export function readResume(bytes: Uint8Array, at: number): Resume {
+/** Returns undefined for an unknown type. canResume() validates the offsets. */
+export function readResume(bytes: Uint8Array, at: number): Resume | undefined {
   const payload = Buffer.from(bytes.subarray(at, at + RESUME_BYTES));
+  const type = STREAM_TYPES[readWord(payload, TOKEN_BYTES + 20)];
+  if (type === undefined) return undefined;
+  const isLost = payload.subarray(LOST_SESSION_AT).some((byte) => byte !== 0);
   return {
     id: payload.toString("hex", 0, TOKEN_BYTES),
+    type,
     sent: Number(payload.readBigUInt64BE(TOKEN_BYTES)),
     received: Number(payload.readBigUInt64BE(TOKEN_BYTES + 8)),
+    unackedBytes: readWord(payload, TOKEN_BYTES + 16),
+    lostSession: isLost ? readSecret(payload, LOST_SESSION_AT) : undefined,
   };
 }
 

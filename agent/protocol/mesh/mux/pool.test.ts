@@ -134,7 +134,7 @@ test("a reset reaches the other end, and a close during a response stops the sen
   expect(reasons).toHaveLength(2);
 });
 
-test("a failed connection fails all its streams, and unopened ones as connect failures", () => {
+test("a connection that the peer's process closes fails all its streams, and unopened ones as connect failures", () => {
   const w = streamWorld(5);
   w.server.unlisten(15008);
   const { outcome } = talk(w, 1, 10);
@@ -144,7 +144,7 @@ test("a failed connection fails all its streams, and unopened ones as connect fa
   v.serve(() => {});
   const talks = [1, 2, 3].map((tag) => talk(v, tag, 10));
   v.clock.pass(100);
-  v.sessions[0]?.reset();
+  v.sessions[0]?.close();
   v.clock.pass(100);
   expect(talks.map((one) => one.outcome.reason?.is)).toEqual(["failed", "failed", "failed"]);
   expect(talks.map((one) => one.stream.isSessionGone)).toEqual([true, true, true]);
@@ -204,7 +204,7 @@ test("a redial from a dying stream's close callback gets another connection", ()
   talk();
   clock.pass(100);
   responses.length = 0;
-  carriers[0]?.reset();
+  carriers[0]?.close();
   clock.pass(1_000);
   expect(tries).toBe(4);
   expect(responses.join("")).toBe("try 4try 4");

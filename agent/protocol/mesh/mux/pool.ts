@@ -10,9 +10,11 @@ import {
   type Stream,
   type StreamHandler,
 } from "../../../base/net/net.ts";
-import type { MovedLink } from "../../../base/net/relay-state.ts";
+import type { LinkClaim, LinkHolder, MovedEnd, MovedLink } from "../../../base/net/relay-state.ts";
+import { isRevoked } from "../../../base/net/revoked-serials.ts";
 import { MuxDialler, type MuxDiallerDeps } from "./dialler.ts";
 import { FRAME, type Resume, STREAM_TYPES, type StreamType } from "./frame.ts";
+import { LostSessions } from "./lost-sessions.ts";
 import { MuxSession, type MuxSessionDeps } from "./session.ts";
 import { MuxStream } from "./stream.ts";
 
@@ -30,14 +32,22 @@ export interface MuxPoolConfig extends Pick<MuxSessionDeps, "alpns"> {
   readonly acceptedMax?: number;
 }
 
-type OwnDeps = "alpns" | "freeBlocks" | "progress" | "dialResume" | "preconnect";
+type OwnDeps =
+  | "alpns"
+  | "freeBlocks"
+  | "freeChunks"
+  | "lingering"
+  | "detached"
+  | "progress"
+  | "dialResume"
+  | "preconnect";
 
 export interface MuxPoolDeps extends MuxDiallerDeps, Omit<MuxSessionDeps, OwnDeps> {
   /** Resets and counts an accepted connection whose host has too many. */
   refuse(stream: Stream): void;
   /** A peer has opened a stream. This must set its handler. */
   onStream(stream: Stream): void;
-  /** A peer asks to resume a stream. Pass `request` to restore(), or close it with the reply. */
+  /** A peer asks for a stream that is not here. Pass `request` to restore(), or close it with the reply. */
   onResumeRequest(request: MuxStream, resume: Resume): void;
 }
 
@@ -56,6 +66,7 @@ export class MuxPool implements Network {
   readonly #typeByAlpn: ReadonlyMap<string, StreamType>;
   readonly #deps: MuxPoolDeps & MuxSessionDeps;
   readonly #dialler: MuxDialler;
+  readonly #lost: LostSessions;
   /** Grouped by the peer's host. */
   readonly #accepted: FairSet<Accepted>;
   #isDraining = false;
@@ -72,11 +83,15 @@ export class MuxPool implements Network {
       ...deps,
       alpns,
       freeBlocks: [],
+      freeChunks: [],
+      lingering: { count: 0 },
+      detached: new Map(),
       progress: new Map(),
       preconnect: (target, onOpen) => this.#dialler.preconnect(target, onOpen),
       dialResume: (target, resume, handler) => this.#open("tcp", target, handler, resume),
     };
     this.#dialler = new MuxDialler(sessionAlpn, this.#deps);
+    this.#lost = new LostSessions(this.#deps);
   }
 
   dial(target: DialTarget, handler: StreamHandler): Stream {
@@ -93,10 +108,21 @@ export class MuxPool implements Network {
   }
 
   /** See Resumption.restore(). */
-  restore(moved: MovedLink, unread: Uint8Array, request: MuxStream | undefined): MuxStream {
+  restore(moved: MovedLink, buffers: Partial<MovedEnd>, request: MuxStream | undefined): MuxStream {
     const stream = new MuxStream("tcp", this.#deps, IGNORE, true);
-    stream.resumption.restore(moved, unread, request);
+    stream.resumption.restore(moved, buffers, request);
     return stream;
+  }
+
+  /** See LostSessions.release(). */
+  release(claim: LinkClaim): LinkHolder {
+    return this.#lost.release(claim, this.#isDraining);
+  }
+
+  /** Fails the streams of revoked peers that have no session. `ids`: see revoked-serials.ts. */
+  setRevoked(ids: ReadonlySet<string>): void {
+    for (const stream of this.#deps.detached.values())
+      stream.failIfRevoked((serial) => isRevoked(serial, ids));
   }
 
   /** Takes over the connection if it is a mux session, and returns true. */
@@ -118,7 +144,11 @@ export class MuxPool implements Network {
         accepted.isUsed = true;
         this.#onStream(stream);
       },
-      onOver: () => this.#accepted.delete(peerAddress, accepted),
+      onSecret: () => this.#lost.add(session),
+      onOver: () => {
+        this.#accepted.delete(peerAddress, accepted);
+        this.#lost.onOver(session);
+      },
     });
     const accepted: Accepted = { session, connection, isUsed: false };
     this.#accepted.add(peerAddress, accepted);
@@ -131,7 +161,8 @@ export class MuxPool implements Network {
     if (stream.resumeRequest === undefined) this.#deps.onStream(stream);
     else if (this.#isDraining || stream.peerExpiry?.isExpired === true)
       stream.closeWith(FRAME.decline);
-    else this.#deps.onResumeRequest(stream, stream.resumeRequest);
+    else if (!this.#lost.resume(stream, stream.resumeRequest))
+      this.#deps.onResumeRequest(stream, stream.resumeRequest);
   }
 
   /** See MuxDialler.renewed(). */
@@ -142,7 +173,8 @@ export class MuxPool implements Network {
   /** Frees pooled memory, for an idle thread. */
   releaseMemory(): void {
     this.#deps.freeBlocks.length = 0;
-    for (const { writer } of this.#sessions()) writer.releaseMemory();
+    this.#deps.freeChunks.length = 0;
+    for (const session of this.#sessions()) session.releaseMemory();
   }
 
   /** Tells peers to open no more streams here. */

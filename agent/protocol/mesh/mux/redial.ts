@@ -1,11 +1,19 @@
 // Redials the same agent for a stream that has left its session, and requests to resume it. An attempt
-// carries no payload before `accept`, so a failed one changes no offset and can be retried.
-import type { Timer, Timers } from "../../../base/clock.ts";
-import { IGNORE, type MeshTarget, type Stream, type StreamHandler } from "../../../base/net/net.ts";
+// carries no payload before `resumed`, so a failed one changes no offset and can be retried.
+import type { Clock, Timer, Timers } from "../../../base/clock.ts";
+import {
+  IGNORE,
+  type MeshTarget,
+  type Stream,
+  type StreamHandler,
+  UNREACHABLE,
+} from "../../../base/net/net.ts";
 import { WAITS_MAX, waitMsOf } from "../../../base/net/relay-state.ts";
+import { userTimeoutMsOf } from "../../../base/net/user-timeout.ts";
 import type { Resume } from "./frame.ts";
 
 export interface RedialDeps<Request extends Stream> {
+  readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
   /** Number of streams that this thread has resumed, by peer address. */
   readonly progress: Map<string, number>;
@@ -27,7 +35,31 @@ const RETRY_MS_MAX = 1_000;
  * Errors that end the retries. The listener outlives an agent that is being replaced, so they mean
  * that no agent is coming.
  */
-const FINAL = ["ECONNREFUSED", "EHOSTUNREACH", "ETIMEDOUT", "no_alpn", "wrong_identity", "revoked"];
+const FINAL = ["ECONNREFUSED", "no_alpn", "wrong_identity", "revoked"];
+
+type ProgressDeps = Pick<RedialDeps<Stream>, "timers" | "progress">;
+
+export function countProgress({ progress }: ProgressDeps, address: string): void {
+  progress.set(address, (progress.get(address) ?? 0) + 1);
+}
+
+/** Calls `onTimeout` after waitMsOf(), or later while other streams of that peer are resuming. */
+export function waitForPeer(
+  { address, isAnnounced }: { readonly address: string; readonly isAnnounced: boolean },
+  { timers, progress }: ProgressDeps,
+  onTimeout: () => void,
+): Timer {
+  let timer: Timer;
+  const wait = (times: number): void => {
+    const before = progress.get(address);
+    timer = timers.after(waitMsOf(isAnnounced), () => {
+      if (times === 1 || progress.get(address) === before) onTimeout();
+      else wait(times - 1);
+    });
+  };
+  wait(WAITS_MAX);
+  return { cancel: () => timer.cancel() };
+}
 
 export class Redial<Request extends Stream> {
   readonly #target: MeshTarget;
@@ -35,6 +67,8 @@ export class Redial<Request extends Stream> {
   readonly #isAnnounced: boolean;
   readonly #deps: RedialDeps<Request>;
   readonly #events: RedialEvents<Request>;
+  /** Until this time, an unreachable peer extends `#limit`. It may not have noticed the loss. */
+  readonly #unreachableUntilMs: number;
   #limit: Timer;
   #retry: Timer | undefined;
   #retryMs = FIRST_RETRY_MS;
@@ -50,7 +84,9 @@ export class Redial<Request extends Stream> {
     this.#isAnnounced = link.isAnnounced;
     this.#deps = deps;
     this.#events = events;
-    this.#limit = this.#wait(WAITS_MAX);
+    this.#unreachableUntilMs =
+      deps.clock.nowMs() + (link.lostSession === undefined ? 0 : userTimeoutMsOf(link.target));
+    this.#limit = this.#wait();
     this.#dial();
   }
 
@@ -61,13 +97,9 @@ export class Redial<Request extends Stream> {
     this.#attempt?.reset();
   }
 
-  #wait(times: number): Timer {
-    const { timers, progress } = this.#deps;
-    const before = progress.get(this.#target.address);
-    return timers.after(waitMsOf(this.#isAnnounced), () => {
-      if (times === 1 || progress.get(this.#target.address) === before) this.#fail("timeout");
-      else this.#limit = this.#wait(times - 1);
-    });
+  #wait(): Timer {
+    const peer = { address: this.#target.address, isAnnounced: this.#isAnnounced };
+    return waitForPeer(peer, this.#deps, () => this.#fail("timeout"));
   }
 
   #dial(): void {
@@ -81,8 +113,7 @@ export class Redial<Request extends Stream> {
 
   #onAccepted(request: Request): void {
     this.#limit.cancel();
-    const { progress } = this.#deps;
-    progress.set(this.#target.address, (progress.get(this.#target.address) ?? 0) + 1);
+    countProgress(this.#deps, this.#target.address);
     this.#events.onResumed(request);
   }
 
@@ -91,10 +122,22 @@ export class Redial<Request extends Stream> {
     // After a pause, the peer's old process may still have the stream.
     else if (code === "refused" || (code === "unknown" && !this.#isAnnounced))
       this.#fail("peer_refused");
-    else {
-      this.#retry = this.#deps.timers.after(this.#retryMs, () => this.#dial());
-      this.#retryMs = Math.min(RETRY_MS_MAX, 2 * this.#retryMs);
+    else this.#retryAfter(code);
+  }
+
+  #retryAfter(code: string): void {
+    const { clock, timers } = this.#deps;
+    // A gateway between networks resets the connections to a host that it cannot reach.
+    const isUnreachable =
+      UNREACHABLE.includes(code) ||
+      (code === "ECONNRESET" && this.#target.crossNetwork !== undefined);
+    if (isUnreachable && clock.nowMs() < this.#unreachableUntilMs) {
+      this.#limit.cancel();
+      this.#limit = this.#wait();
     }
+    if (code === "misdirected") this.#retryMs = FIRST_RETRY_MS;
+    this.#retry = timers.after(this.#retryMs, () => this.#dial());
+    this.#retryMs = Math.min(RETRY_MS_MAX, 2 * this.#retryMs);
   }
 
   #fail(reason: RedialFailure): void {

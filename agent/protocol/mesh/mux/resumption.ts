@@ -1,44 +1,73 @@
-// Lets a mux stream outlive its session and its process (docs/design/upgrade.md). No byte is sent
-// twice: both ends pause, and a new session continues the stream only if all offsets match.
+// Lets a mux stream outlive its session and its process (docs/design/upgrade.md). In the new session
+// both ends exchange their offsets, and each sends exactly the bytes that the other lacks. After an
+// agreed pause, no bytes are missing.
 //
 //   flowing --`pause` sent--> pausing --the peer's `pause`--> detached --moveOut()--> a record
 //      |  \<-----`decline`------/                             ^    |
-//      \----the session of a checkpointed peer is reset------/     \--resumed--> flowing
+//      \--the session is lost, or a checkpointed peer exits--/     \--resumed--> flowing
 //
 // The dialling end resumes in place. The accepting end parks its relay, because the new session may
-// belong to any thread. After its `accept` it is `confirming`, and sends no data until the peer has
-// confirmed. An attempt that fails therefore changes no offset.
+// belong to any thread. After a lost session it first waits in place (lost-sessions.ts). After its
+// `resumed` it is `confirming`, and sends no data until the peer has confirmed. An attempt that fails
+// therefore changes no offset.
 //
 // A bulk transfer that delays other streams moves to a session of its own in the same way.
 import { assert } from "../../../base/assert.ts";
+import type { Timer } from "../../../base/clock.ts";
 import type { MeshPeer, MeshTarget, Stream } from "../../../base/net/net.ts";
 import {
+  claimKey,
   type LinkOwner,
   type Movable,
   type MovedEnd,
   type MovedLink,
   NO_BYTES,
 } from "../../../base/net/relay-state.ts";
-import { FRAME, type FrameKind } from "./frame.ts";
+import type { WindowBudget } from "../../../base/net/window-budget.ts";
+import { canResume, FRAME, type FrameKind, type Resume, type StreamType } from "./frame.ts";
 import type { Receiver } from "./receiver.ts";
-import { Redial, type RedialDeps, type RedialFailure } from "./redial.ts";
+import {
+  countProgress,
+  Redial,
+  type RedialDeps,
+  type RedialFailure,
+  waitForPeer,
+} from "./redial.ts";
+import { UnackedBytes } from "./unacked-bytes.ts";
 
-/** `Request` is a stream that carries a request to resume. */
-export interface ResumptionDeps<Request extends Stream> extends RedialDeps<Request> {
+/** `lost`: the connection was reset or replaced. `closed`: the peer's process has closed it. */
+export interface SessionEnd {
+  readonly cause: "lost" | "closed";
+  readonly secret: string;
+}
+
+/** A stream that carries a request to resume. */
+interface ResumeStream extends Stream {
+  readonly missingBytes: number;
+}
+
+export interface ResumptionDeps<Request extends ResumeStream> extends RedialDeps<Request> {
+  readonly budget: WindowBudget;
+  /** The thread's accepted streams that wait for their peer to resume or confirm, by claimKey(). */
+  readonly detached: Map<string, Resumption<Request>>;
   /** Runs the task after the current events, before the thread sleeps. */
   soon(task: () => void): void;
   /** Opens a session for TCP streams. `onOpen` is not called if that fails. */
   preconnect(target: MeshTarget, onOpen: () => void): void;
   onResumed(): void;
-  onNotResumed(reason: RedialFailure): void;
+  onNotResumed(reason: RedialFailure | "bytes_lost"): void;
 }
 
 /** The part of a MuxStream (stream.ts) that its resumption uses. */
-interface ResumableStream<Request extends Stream> {
+interface ResumableStream<Request extends ResumeStream> {
   readonly deps: ResumptionDeps<Request>;
   readonly receiver: Receiver;
   readonly resumeId: string | undefined;
   readonly isOpen: boolean;
+  readonly type: StreamType;
+  readonly isOpaque: boolean;
+  readonly isClosing: boolean;
+  readonly peerSerial: string | undefined;
   readonly isAttached: boolean;
   readonly isComplete: boolean;
   readonly hasFailed: boolean;
@@ -48,11 +77,14 @@ interface ResumableStream<Request extends Stream> {
   sent: number;
   ownEnd: MovedLink["ownEnd"];
   isSuspended: boolean;
-  sendFrame(kind: FrameKind): void;
+  sendFrame(kind: FrameKind, word?: number): void;
+  sendData(bytes: Uint8Array, start: number, end: number): number;
+  onSessionLost(code: string): void;
   proceed(): void;
   catchUp(): void;
   watchLateReset(run: () => void): () => void;
   detach(): void;
+  abandonSession(): void;
   takeOver(request: Request): void;
   fail(code: string): void;
   reset(): void;
@@ -64,7 +96,7 @@ const SKIPS_MAX = 64;
 const BULK_BYTES = 1 << 20;
 const DELAYS_MAX = 4;
 
-export class Resumption<Request extends Stream> implements Movable {
+export class Resumption<Request extends ResumeStream> implements Movable {
   readonly #stream: ResumableStream<Request>;
   /** Undefined at the accepting end. */
   #target: MeshTarget | undefined;
@@ -74,8 +106,12 @@ export class Resumption<Request extends Stream> implements Movable {
   #id: string | undefined;
   #redial: Redial<Request> | undefined;
   #unwatchLateReset: (() => void) | undefined;
+  /** At the accepting end: limits the wait in place. */
+  #wait: Timer | undefined;
+  #unacked: UnackedBytes | undefined;
   /** See MovedLink. */
   #isAnnounced = false;
+  #lostSession: string | undefined;
   #isCheckpointed = false;
   #isPeerCheckpointed = false;
   /** True if this process wants to move the stream. */
@@ -89,15 +125,31 @@ export class Resumption<Request extends Stream> implements Movable {
     this.#target = target;
   }
 
+  /** True if a relay owns the stream. */
+  get isRelayed(): boolean {
+    return this.#owner !== undefined;
+  }
+  get #canPark(): boolean {
+    return this.#owner?.canPark === true;
+  }
+  get #key(): string {
+    return claimKey(this.#id ?? "", this.#stream.mesh as MeshPeer);
+  }
+
   /**
    * Fills a new stream from a record. `request` is the peer's request to resume, whose address the
    * policies see. Call activate() or the stream's reset() next.
    */
-  restore(moved: MovedLink, unread: Uint8Array, request: Request | undefined): void {
+  restore(
+    moved: MovedLink,
+    { unread = NO_BYTES, unacked = NO_BYTES }: Partial<MovedEnd>,
+    request?: Request,
+  ): void {
     const stream = this.#stream;
     this.#id = moved.id;
     this.#target = moved.target;
     this.#isAnnounced = moved.isAnnounced;
+    this.#lostSession = moved.lostSession;
     stream.mesh = moved.peer;
     stream.peerAddress = (request ?? moved).peerAddress;
     stream.peerPort = (request ?? moved).peerPort;
@@ -107,18 +159,54 @@ export class Resumption<Request extends Stream> implements Movable {
     stream.receiver.received = moved.received;
     stream.receiver.end = moved.hasPeerEnded ? "pending" : "none";
     stream.receiver.restore(unread);
+    this.#addUnacked(unacked);
     if (request !== undefined) stream.takeOver(request);
   }
 
-  /** Called once the restored stream has its owner. */
-  activate(): void {
+  /** Called once the restored stream has its owner. `resume` is the request that restore() got. */
+  activate(resume?: Resume): void {
     const stream = this.#stream;
     if (!stream.isOpen) return;
     stream.deps.soon(() => stream.catchUp());
-    if (stream.isAttached) {
-      this.#suspend("confirming");
-      this.#sendAccept();
-    } else if (!stream.isComplete) this.#detach(this.#isAnnounced);
+    if (resume !== undefined) this.#accept(resume);
+    else if (!stream.isComplete) this.#detach();
+  }
+
+  // ---- for a stream in `detached`
+
+  resumeInPlace(request: Request, resume: Resume): void {
+    const stream = this.#stream;
+    if (!canResume(this.#offsets, resume)) {
+      request.reset();
+      this.#giveUp("bytes_lost");
+      return;
+    }
+    this.#id = resume.id;
+    this.#lostSession ??= resume.lostSession;
+    stream.takeOver(request);
+    this.#accept(resume);
+  }
+
+  /** Returns false if the stream must stay on this thread. */
+  tryPark(): boolean {
+    if (!this.#canPark) return false;
+    this.#park();
+    return true;
+  }
+
+  /** Fails the stream if the certificate of its last session is revoked. */
+  failIfRevoked(isRevoked: (serial: string) => boolean): void {
+    if (isRevoked(this.#stream.peerSerial ?? "")) this.#stream.onSessionLost("EKEYREVOKED");
+  }
+
+  /**
+   * Ends an unconfirmed attempt, because the peer has made another. Either one may be the stale one,
+   * so this ends the whole session, which costs the peer no stream.
+   */
+  endAttempt(): void {
+    const stream = this.#stream;
+    stream.abandonSession();
+    countProgress(stream.deps, stream.peerAddress);
   }
 
   // ---- Movable interface, for the relay
@@ -143,16 +231,17 @@ export class Resumption<Request extends Stream> implements Movable {
     const stream = this.#stream;
     assert(!stream.isAttached, "a stream must leave its session before it moves");
     const { unread } = stream.receiver;
+    const unacked = this.#unacked?.bytes.slice();
     this.#cancelRedial();
     stream.reset();
-    return { end: this.#record(this.#isAnnounced), unsent: NO_BYTES, unread };
+    return { end: this.describe(), unsent: NO_BYTES, unread, unacked };
   }
 
   checkpoint(): MovedLink | "later" | "never" {
     const stream = this.#stream;
     if (!this.canMove || stream.isComplete) return "never";
     const isBusy = this.#state === "pausing" || stream.receiver.bufferedBytes > 0;
-    return isBusy ? "later" : this.#record(false);
+    return isBusy ? "later" : { ...this.describe(), isAnnounced: false, lostSession: undefined };
   }
 
   markCheckpointed(): void {
@@ -192,19 +281,35 @@ export class Resumption<Request extends Stream> implements Movable {
   /** Returns true if the peer has only given up an attempt to resume. */
   onReset(): boolean {
     if (this.#state !== "confirming") return false;
-    this.#detach(this.#isAnnounced);
+    this.#detach();
     return true;
   }
 
-  /**
-   * Returns true if the stream waits for a resumption. A reset or FIN comes from a live kernel. A
-   * timeout means that the peer's host is gone.
-   */
-  onSessionLost(code: string): boolean {
-    if (code !== "ECONNRESET" && code !== "EPIPE") return false;
-    if (!this.#isPeerCheckpointed) return this.onReset();
-    this.#detach(false);
+  /** Returns true if the stream waits to resume. `unacked` has its bytes that the peer may lack. */
+  onSessionEnd({ cause, secret }: SessionEnd, unacked: Uint8Array): boolean {
+    if (cause === "closed" && !this.#isPeerCheckpointed) return this.onReset();
+    this.#isAnnounced = false;
+    this.#lostSession = cause === "lost" ? secret : undefined;
+    this.#addUnacked(unacked);
+    this.#detach();
     return true;
+  }
+
+  /** Sends the bytes that the peer lacks. The owner may write again after them. */
+  resend(): void {
+    const stream = this.#stream;
+    if (this.#state !== "flowing") return;
+    const bytes = this.#unacked?.bytes ?? NO_BYTES;
+    const sent =
+      bytes.length > 0 && stream.isAttached ? stream.sendData(bytes, 0, bytes.length) : 0;
+    this.#unacked?.keepLast(bytes.length - sent);
+    if (sent === bytes.length) stream.proceed();
+  }
+
+  onClosed(): void {
+    this.#unacked?.keepLast(0);
+    this.#stopWaiting();
+    if (!this.#stream.isOpaque) this.#cancelRedial();
   }
 
   /** Both directions have ended, so a pending `pause` gets no reply. */
@@ -235,11 +340,12 @@ export class Resumption<Request extends Stream> implements Movable {
 
   #onPeerPause(): void {
     if (this.#state !== "pausing") {
-      const canResume = this.#target !== undefined || this.#owner?.canPark === true;
-      this.#stream.sendFrame(canResume ? FRAME.pause : FRAME.decline);
-      if (!canResume) return;
+      const agrees = this.#target !== undefined || this.#canPark;
+      this.#stream.sendFrame(agrees ? FRAME.pause : FRAME.decline);
+      if (!agrees) return;
     }
-    this.#detach(true);
+    this.#isAnnounced = true;
+    this.#detach();
   }
 
   #suspend(state: "pausing" | "detached" | "confirming"): void {
@@ -250,22 +356,53 @@ export class Resumption<Request extends Stream> implements Movable {
 
   #flow(): void {
     this.#state = "flowing";
+    this.#isAnnounced = false;
+    this.#lostSession = undefined;
+    this.#stopWaiting();
     this.#owner?.thaw();
-    this.#stream.proceed();
+    this.resend();
   }
 
-  #detach(isAnnounced: boolean): void {
-    const [stream, target] = [this.#stream, this.#target];
+  #addUnacked(earlier: Uint8Array): void {
+    if (earlier.length === 0) return;
+    this.#unacked ??= new UnackedBytes(this.#stream.peerAddress, this.#stream.deps.budget);
+    this.#unacked.prepend(earlier);
+  }
+
+  #detach(): void {
+    const stream = this.#stream;
+    const target = this.#target;
     this.#id ??= stream.resumeId;
-    this.#isAnnounced = isAnnounced;
     this.#isPeerCheckpointed = false;
     this.#suspend("detached");
-    const parks = target === undefined || (this.#isLeaving && this.#owner?.canPark === true);
-    if (!parks) this.#unwatchLateReset = stream.watchLateReset(() => this.#onLateReset());
+    const leaves = this.#isLeaving && this.#canPark;
+    const redials = target !== undefined && !leaves;
+    if (redials) this.#unwatchLateReset = stream.watchLateReset(() => this.#onLateReset());
     stream.detach();
     if (stream.ownEnd === "sent") stream.ownEnd = "due"; // the frame may be lost, and a second one is harmless
-    if (parks) stream.deps.soon(() => this.#park());
-    else this.#startRedial(target);
+    this.#stopWaiting();
+    if (redials) this.#startRedial(target);
+    else if (leaves || this.#lostSession === undefined) stream.deps.soon(() => this.#park());
+    else {
+      stream.deps.detached.set(this.#key, this);
+      const peer = { address: stream.peerAddress, isAnnounced: false };
+      this.#wait = waitForPeer(peer, stream.deps, () => this.#giveUp("timeout"));
+    }
+  }
+
+  #stopWaiting(): void {
+    const { detached } = this.#stream.deps;
+    this.#wait?.cancel();
+    if (this.#id !== undefined && detached.get(this.#key) === this) detached.delete(this.#key);
+  }
+
+  /** An HTTP stream is not counted, because its request has an access record, or it was idle. */
+  #giveUp(reason: RedialFailure | "bytes_lost"): void {
+    const stream = this.#stream;
+    this.#stopWaiting();
+    if (!stream.isOpen) return;
+    if (stream.isOpaque && !stream.isClosing) stream.deps.onNotResumed(reason);
+    stream.onSessionLost("ECONNRESET");
   }
 
   /** The peer has reset the stream after its `pause`, so it has parked no relay. */
@@ -288,12 +425,14 @@ export class Resumption<Request extends Stream> implements Movable {
   /** A reset of the stream does not stop the redial, because the peer's parked relay must get it. */
   #startRedial(target: MeshTarget): void {
     const stream = this.#stream;
-    this.#redial = new Redial({ ...this.#record(this.#isAnnounced), target }, stream.deps, {
+    const link = { ...this.describe(), ...this.#offsets, type: stream.type, target };
+    this.#redial = new Redial(link, stream.deps, {
       onResumed: (request) => {
         this.#forgetRedial();
         stream.takeOver(request);
         if (stream.isOpen) {
-          this.#sendAccept();
+          stream.sendFrame(FRAME.accept);
+          this.#onResumed(request.missingBytes);
           this.#flow();
           return;
         }
@@ -303,16 +442,23 @@ export class Resumption<Request extends Stream> implements Movable {
       },
       onNotResumed: (reason) => {
         this.#forgetRedial();
-        if (!stream.isOpen) return;
-        stream.deps.onNotResumed(reason);
-        stream.fail("ECONNRESET");
+        this.#giveUp(reason);
       },
     });
   }
 
-  #sendAccept(): void {
+  #accept({ sent, received }: Resume): void {
     const stream = this.#stream;
-    stream.sendFrame(FRAME.accept);
+    this.#wait?.cancel();
+    if (this.#lostSession !== undefined) stream.deps.detached.set(this.#key, this);
+    this.#suspend("confirming");
+    stream.sendFrame(FRAME.resumed, sent - stream.receiver.received);
+    this.#onResumed(stream.sent - received);
+  }
+
+  #onResumed(missingBytes: number): void {
+    const stream = this.#stream;
+    this.#unacked?.keepLast(missingBytes);
     if (this.#isCheckpointed) stream.sendFrame(FRAME.checkpointed);
     stream.receiver.sendCredit();
     stream.deps.onResumed();
@@ -320,15 +466,21 @@ export class Resumption<Request extends Stream> implements Movable {
 
   #park(): void {
     if (!this.#stream.isOpen) return;
-    if (this.#owner?.canPark === true) this.#owner.park();
+    if (this.#canPark) this.#owner?.park();
     else this.#stream.fail("ECONNRESET");
   }
 
-  #record(isAnnounced: boolean): MovedLink {
+  get #offsets(): Pick<Resume, "sent" | "received" | "unackedBytes"> {
+    const { sent, receiver } = this.#stream;
+    return { sent, received: receiver.received, unackedBytes: this.#unacked?.bytes.length ?? 0 };
+  }
+
+  /** `firstId` applies if the stream has never resumed. */
+  describe(firstId = this.#stream.resumeId): MovedLink {
     const { mesh, peerAddress, peerPort, sent, ownEnd, receiver, isComplete } = this.#stream;
     return {
       is: "link",
-      id: this.#id ?? this.#stream.resumeId ?? "",
+      id: this.#id ?? firstId ?? "",
       peer: mesh as MeshPeer,
       peerAddress,
       peerPort,
@@ -336,7 +488,8 @@ export class Resumption<Request extends Stream> implements Movable {
       sent,
       received: receiver.received,
       ownEnd: ownEnd === "sent" && !isComplete ? "due" : ownEnd,
-      isAnnounced,
+      isAnnounced: this.#isAnnounced,
+      lostSession: this.#lostSession,
       hasPeerEnded: receiver.end !== "none",
     };
   }

@@ -2,6 +2,9 @@
 // that exceeds a limit or violates the protocol is disconnected.
 //
 //   connecting --> open --close()--> closing, until the peer has read everything --> over
+//
+// Silence ends no open stream. It retires the session, and silent-session.ts replaces it. If the
+// connection is reset, the session is lost, and its streams resume in another one (resumption.ts).
 import {
   type CloseReason,
   IGNORE,
@@ -10,14 +13,18 @@ import {
   type Stream,
   type StreamHandler,
 } from "../../../base/net/net.ts";
+import { NO_BYTES } from "../../../base/net/relay-state.ts";
+import { USER_TIMEOUT_MS_MAX, userTimeoutMsOf } from "../../../base/net/user-timeout.ts";
 import {
   FRAME,
   type Frame,
   type FrameKind,
   type Resume,
   readResume,
+  readSecret,
   readTiming,
   readWord,
+  replaceRequest,
   SECRET_BYTES,
   STREAM_TYPES,
   type StreamType,
@@ -25,7 +32,10 @@ import {
 } from "./frame.ts";
 import { type FrameEvents, FrameReader } from "./frame-reader.ts";
 import { FrameWriter } from "./frame-writer.ts";
+import type { OutputBufferDeps } from "./output-buffer.ts";
+import type { SessionEnd } from "./resumption.ts";
 import { SessionPing } from "./session-ping.ts";
+import { requestReplacement } from "./silent-session.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";
 
 /**
@@ -35,8 +45,24 @@ import { MuxStream, type MuxStreamDeps } from "./stream.ts";
 export const STREAMS_MAX = 1_024;
 /** A session is replaced at this stream id, long before ids overflow. */
 const LAST_ID = 2 ** 30;
+/** An `ack` for this many bytes joins other output. One for ACK_BYTES_MAX gets a write of its own. */
+const ACK_BYTES_MIN = 4_096;
+const ACK_BYTES_MAX = 131_072;
+/** The limit of `lingering`. Further streams lose their last bytes if the session is lost. */
+const LINGERING_MAX = 16_384;
+/** The errors of a connection that the network, or a tool such as `ss -K`, may have reset. */
+const RESETS = ["ECONNRESET", "EPIPE", "ECONNABORTED"];
 
-export interface MuxSessionDeps extends MuxStreamDeps {
+/** A stream that has left its session after its `end`, which precedes `endOffset` in the output. */
+interface Lingering {
+  readonly stream: MuxStream;
+  readonly id: number;
+  readonly endOffset: number;
+}
+
+export interface MuxSessionDeps extends MuxStreamDeps, OutputBufferDeps {
+  /** Counts the thread's ended streams whose last frames are not acknowledged. */
+  readonly lingering: { count: number };
   /** The names that streams report as their ALPN. */
   readonly alpns: Readonly<Record<StreamType, string>>;
   /** From a cryptographic generator. */
@@ -48,6 +74,8 @@ export interface MuxSessionDeps extends MuxStreamDeps {
 export interface MuxSessionEvents {
   /** Called when the peer opens a stream. It must set the stream's handler. */
   onStream?(stream: MuxStream): void;
+  /** Called when the secret of an accepted session has arrived. */
+  onSecret?(session: MuxSession): void;
   /** Called when the dialled connection is open, after its streams were notified. */
   onOpen?(session: MuxSession): void;
   /** No more streams may be opened on this dialled session. */
@@ -69,7 +97,12 @@ export class MuxSession implements StreamHandler, FrameEvents {
   readonly target: MeshTarget | undefined;
   /** Set it to the result of the dial. */
   connection: Stream | undefined;
-  secret: Uint8Array | undefined;
+  /** Hex. */
+  secret: string | undefined;
+  /** The highest stream id so far. */
+  lastId = 0;
+  /** True if the session is over, and its streams may resume. */
+  isLost = false;
   /** `asked`: we sent `retire`, and the peer has not acknowledged it yet. */
   retirement: "none" | "asked" | "retired" = "none";
   /** The peer has sent `retire`. */
@@ -80,13 +113,14 @@ export class MuxSession implements StreamHandler, FrameEvents {
   readonly #streams = new Map<number, MuxStream>();
   readonly #peers: Partial<Record<StreamType, MeshPeer>> = {};
   #state: "connecting" | "open" | "closing" | "over" = "connecting";
-  #lastId = 0;
   #opensInRead = 0;
   /** Closed streams whose late frames have got a reset. One for each frame could overflow the writer. */
   readonly #resetIds = new Set<number>();
   /** The stream whose payload is being read. Undefined if the payload is discarded. */
   #reading: MuxStream | undefined;
-  #toleratesLoss = false;
+  readonly #lingering: Lingering[] = [];
+  /** Set while the peer is silent. */
+  #stopReplacing: (() => void) | undefined;
 
   /** For an accepted connection, omit `target` and call onOpen(). */
   constructor(deps: MuxSessionDeps, events: MuxSessionEvents, target?: MeshTarget) {
@@ -98,6 +132,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
       clock: deps.clock,
       soon: deps.soon,
       onOverflow: () => this.reset(),
+      budget: deps.budget,
+      freeChunks: deps.freeChunks,
+      beforeFlush: () => this.#acknowledge(ACK_BYTES_MIN),
     });
     this.ping = new SessionPing(deps.clock, () => this.writer.writeControl(FRAME.sessionPing, 0));
   }
@@ -107,13 +144,26 @@ export class MuxSession implements StreamHandler, FrameEvents {
   }
   /** True if new streams should use another session. */
   get isExpiring(): boolean {
-    return this.#lastId >= LAST_ID || this.peerExpiry?.isExpiring === true;
+    return this.lastId >= LAST_ID || this.peerExpiry?.isExpiring === true;
+  }
+  /** True if the last bytes of a closed stream wait for a silent peer. */
+  get isDelivering(): boolean {
+    return this.#stopReplacing !== undefined && this.#lingering.length > 0;
+  }
+  /** The secret, once both ends have it. A peer that rejects our certificate never confirms it. */
+  get #sharedSecret(): string | undefined {
+    return this.target === undefined || this.writer.output.ackedOffset > 0
+      ? this.secret
+      : undefined;
   }
   get streamCount(): number {
     return this.#streams.size;
   }
   get peerExpiry(): Stream["peerExpiry"] {
     return this.connection?.peerExpiry;
+  }
+  get peerSerial(): string | undefined {
+    return this.connection?.peerSerial;
   }
   get localEnd(): string | undefined {
     return this.connection?.localEnd;
@@ -137,20 +187,22 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   /** Adds a dialled stream. Its handler later gets onOpen or onClose(connect_failed). */
   add(stream: MuxStream): void {
-    stream.attach(this, ++this.#lastId);
+    stream.attach(this, ++this.lastId);
     this.#streams.set(stream.id, stream);
     if (this.#state !== "open") return;
-    if (stream.type === "tcp") this.#begin(stream);
-    else this.#deps.soon(() => this.#begin(stream)); // onOpen must not run inside the dial
-  }
-
-  #begin(stream: MuxStream): void {
-    if (stream.type === "tcp") this.#tolerateLoss();
-    stream.begin(this);
+    if (stream.type === "tcp") stream.begin(this);
+    else this.#deps.soon(() => stream.begin(this)); // onOpen must not run inside the dial
   }
 
   replace(stream: MuxStream): void {
     this.#streams.set(stream.id, stream);
+  }
+
+  linger(stream: MuxStream): void {
+    const { lingering } = this.#deps;
+    if (lingering.count >= LINGERING_MAX || this.#state === "over") return;
+    lingering.count++;
+    this.#lingering.push({ stream, id: stream.id, endOffset: this.writer.output.endOffset });
   }
 
   forget(stream: MuxStream): void {
@@ -189,17 +241,59 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.#over(code);
   }
 
+  /** Resets the connection. The streams resume in another session. */
+  abandon(): void {
+    this.connection?.reset();
+    this.#over("ECONNRESET", "lost");
+  }
+
+  /** Fails the requests to resume, whose owners retry. Call it if the connection is slow to open. */
+  failResumeRequests(): void {
+    for (const stream of this.#streams.values())
+      if (stream.resumeRequest !== undefined) stream.onSessionLost("ETIMEDOUT");
+  }
+
+  /** For an idle thread. */
+  releaseMemory(): void {
+    const { output } = this.writer;
+    // The peer acknowledges everything with its pong.
+    if (output.inFlightBytes > ACK_BYTES_MIN || this.#lingering.length > 0) this.ping.measure();
+    output.releaseMemory();
+  }
+
   #closeIfDelivered(): void {
     if (this.#state === "closing" && this.ping.isConfirmed && !this.writer.hasUnsent) this.onEnd();
   }
 
-  #over(code: string): void {
+  /** Without a `cause`, all streams fail. */
+  #over(code: string, cause?: SessionEnd["cause"]): void {
     if (this.#state === "over") return;
+    const secret = this.#sharedSecret;
+    const end = cause !== undefined && secret !== undefined ? { cause, secret } : undefined;
+    const unacked = end && this.writer.output.unackedPayloads();
     this.#state = "over";
+    this.retirement = "retired";
+    this.isLost = end?.cause === "lost";
     this.#reader.stop();
     this.writer.close();
+    this.#stopReplacing?.();
     this.#events.onOver(this); // first, because a failed stream's owner may redial at once and must not get this session
+    // All streams detach before any owner runs, because an owner may close other streams.
+    const streams = [...this.#streams.values()];
+    const resuming = streams.filter(
+      (stream) => end !== undefined && stream.outlive(end, unacked?.get(stream.id) ?? NO_BYTES),
+    );
+    for (const { stream, id } of this.#takeLingering(Number.POSITIVE_INFINITY))
+      if (end?.cause === "lost") stream.resendLast(end, id, unacked?.get(id) ?? NO_BYTES);
     for (const stream of this.#streams.values()) this.#drop(stream, code);
+    for (const stream of resuming) stream.reportSilence();
+  }
+
+  #takeLingering(untilOffset: number): readonly Lingering[] {
+    const later = this.#lingering.findIndex(({ endOffset }) => endOffset > untilOffset);
+    const count = later < 0 ? this.#lingering.length : later;
+    this.#deps.lingering.count -= count;
+    return this.#lingering.splice(0, count);
   }
 
   #drop(stream: MuxStream, code: string): void {
@@ -212,24 +306,34 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.#events.onRedial?.(stream);
   }
 
-  /** An idle TCP connection must survive a short outage, although it shares this session. */
-  #tolerateLoss(): void {
-    if (this.#toleratesLoss) return;
-    this.#toleratesLoss = true;
-    this.connection?.tolerateLoss?.((sinceMs) => this.#onSilence(sinceMs));
-  }
-
-  /** Fails only the streams that wait for the peer, as if each had a connection of its own. */
-  #onSilence(sinceMs: number): void {
-    this.retire();
-    for (const stream of this.#streams.values()) {
-      if (stream.isOpen && stream.writtenMs < sinceMs && !this.writer.waiting.has(stream)) continue;
-      stream.sendFrame(FRAME.reset);
-      this.#drop(stream, "ETIMEDOUT");
-    }
+  #acknowledge(bytesMin: number): void {
+    const { wholeBytes } = this.#reader;
+    if (wholeBytes < bytesMin) return;
+    this.#reader.wholeBytes = 0;
+    this.writer.writeControl(FRAME.ack, 0, wholeBytes);
   }
 
   // ---- connection events
+
+  /** Streams that have not opened go elsewhere. The owners of the others decide for themselves. */
+  onSilence(): void {
+    const { target, secret } = this;
+    if (target === undefined || secret === undefined || this.#stopReplacing !== undefined) return;
+    this.retire();
+    for (const stream of this.#streams.values()) {
+      if (stream.isResumable) stream.reportSilence();
+      else {
+        stream.sendFrame(FRAME.reset);
+        this.#drop(stream, "ETIMEDOUT");
+      }
+    }
+    if (this.#state === "over" || this.#sharedSecret === undefined) return;
+    this.#stopReplacing = requestReplacement({ target, secret }, this.#deps, () => this.abandon());
+    this.ping.whenReplied(() => {
+      this.#stopReplacing?.();
+      this.#stopReplacing = undefined;
+    });
+  }
 
   onOpen(connection: Stream): void {
     if (this.#state !== "connecting") return;
@@ -238,9 +342,12 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.writer.open(connection);
     connection.handler = this;
     if (this.target === undefined) return;
-    this.secret = this.#deps.randomBytes(SECRET_BYTES);
-    this.writer.writeControl(FRAME.secret, 0, this.secret);
-    for (const stream of [...this.#streams.values()]) this.#begin(stream);
+    const secret = this.#deps.randomBytes(SECRET_BYTES);
+    this.secret = readSecret(secret, 0);
+    this.writer.writeControl(FRAME.secret, 0, secret);
+    if (this.target.keepalive !== undefined)
+      this.writer.writeControl(FRAME.userTimeout, 0, userTimeoutMsOf(this.target) / 1_000);
+    for (const stream of [...this.#streams.values()]) stream.begin(this);
     if (this.#state === "open") this.#events.onOpen?.(this);
   }
 
@@ -248,6 +355,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.#opensInRead = 0;
     try {
       if (!this.#reader.read(bytes, start, end)) this.reset("EPROTO");
+      this.#acknowledge(ACK_BYTES_MAX);
     } catch (error) {
       this.#deps.bug(error);
       this.reset();
@@ -262,11 +370,12 @@ export class MuxSession implements StreamHandler, FrameEvents {
   /** Anyone on the path can forge a FIN, so only an `end` frame completes a stream. */
   onEnd(): void {
     this.connection?.close();
-    this.#over("ECONNRESET");
+    this.#over("ECONNRESET", "closed");
   }
 
   onClose(_connection: Stream, reason: CloseReason): void {
-    this.#over(reason.is === "ended" ? "ECONNRESET" : reason.code);
+    if (reason.is === "ended") this.#over("ECONNRESET", "closed");
+    else this.#over(reason.code, RESETS.includes(reason.code) ? "lost" : undefined);
   }
 
   // ---- frames
@@ -286,7 +395,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
     let isValid: boolean;
     if (id === 0) isValid = this.#onSessionFrame(kind, bytes, at);
     else if (kind === FRAME.open) isValid = this.#onPeerOpen(id, STREAM_TYPES[word]);
-    else if (kind === FRAME.resume) isValid = this.#onPeerOpen(id, "tcp", readResume(bytes, at));
+    else if (kind === FRAME.resume) isValid = this.#onPeerResume(id, readResume(bytes, at));
+    else if (kind === FRAME.replace)
+      isValid = this.#onPeerResume(id, replaceRequest(readSecret(bytes, at)));
     else if (kind === FRAME.timing)
       isValid =
         this.#streams.get(id)?.onTiming(readTiming(bytes, at)) ?? this.#onFrameOfClosed(kind, id);
@@ -305,12 +416,16 @@ export class MuxSession implements StreamHandler, FrameEvents {
       this.#resetIds.add(id);
       this.writer.writeControl(FRAME.reset, id);
     }
-    return id <= this.#lastId;
+    return id <= this.lastId;
+  }
+
+  #onPeerResume(id: number, resume: Resume | undefined): boolean {
+    return this.#onPeerOpen(id, resume?.type, resume);
   }
 
   #onPeerOpen(id: number, type: StreamType | undefined, resume?: Resume): boolean {
-    if (type === undefined || id <= this.#lastId || this.retirement === "retired") return false;
-    this.#lastId = id;
+    if (type === undefined || id <= this.lastId || this.retirement === "retired") return false;
+    this.lastId = id;
     if (this.#streams.size >= STREAMS_MAX || ++this.#opensInRead > STREAMS_MAX) {
       this.writer.writeControl(resume === undefined ? FRAME.reset : FRAME.decline, id);
       return true;
@@ -319,20 +434,42 @@ export class MuxSession implements StreamHandler, FrameEvents {
     stream.attach(this, id);
     stream.resumeRequest = resume;
     this.#streams.set(id, stream);
-    if (type === "tcp") this.#tolerateLoss();
     if (resume !== undefined) stream.receiver.credit = 0;
     else if (type === "tcp") stream.sendFrame(FRAME.accept);
     this.#events.onStream?.(stream);
     return true;
   }
 
+  #onAck(bytes: number): boolean {
+    if (!this.writer.onAck(bytes)) return false;
+    if (this.#lingering.length > 0) this.#takeLingering(this.writer.output.ackedOffset);
+    return true;
+  }
+
+  #onSecret(secret: string): boolean {
+    if (this.secret !== undefined) return false;
+    this.secret = secret;
+    this.#acknowledge(0);
+    this.#events.onSecret?.(this);
+    return true;
+  }
+
+  #onUserTimeout(ms: number): boolean {
+    if (ms === 0 || ms > USER_TIMEOUT_MS_MAX || this.lastId > 0) return false;
+    this.connection?.setUserTimeout?.(ms);
+    return true;
+  }
+
   #onSessionFrame(kind: FrameKind, bytes: Uint8Array, at: number): boolean {
-    if (kind === FRAME.sessionPing) this.writer.writeControl(FRAME.sessionPong, 0);
-    else if (kind === FRAME.sessionPong && this.ping.onPong()) {
+    if (kind === FRAME.ack) return this.#onAck(readWord(bytes, at));
+    if (kind === FRAME.secret) return this.#onSecret(readSecret(bytes, at));
+    if (kind === FRAME.userTimeout) return this.#onUserTimeout(1_000 * readWord(bytes, at));
+    if (kind === FRAME.sessionPing) {
+      this.#acknowledge(0);
+      this.writer.writeControl(FRAME.sessionPong, 0);
+    } else if (kind === FRAME.sessionPong && this.ping.onPong()) {
       if (this.#state === "closing") this.onWritable();
-    } else if (kind === FRAME.secret && this.secret === undefined)
-      this.secret = Uint8Array.from(bytes.subarray(at, at + SECRET_BYTES));
-    else if (kind === FRAME.retired && this.retirement === "asked") this.retirement = "retired";
+    } else if (kind === FRAME.retired && this.retirement === "asked") this.retirement = "retired";
     else if (kind === FRAME.retire && !this.hasPeerRetired) {
       this.hasPeerRetired = true;
       this.retire();

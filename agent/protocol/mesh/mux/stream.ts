@@ -8,6 +8,7 @@
 // session (resumption.ts).
 import type { PhaseDurations } from "../../../base/format/phases.ts";
 import {
+  IGNORE,
   type MeshPeer,
   type MeshTarget,
   type Stream,
@@ -29,7 +30,7 @@ import {
 } from "./frame.ts";
 import type { FrameWriter } from "./frame-writer.ts";
 import { Receiver, type ReceiverDeps } from "./receiver.ts";
-import { Resumption, type ResumptionDeps } from "./resumption.ts";
+import { Resumption, type ResumptionDeps, type SessionEnd } from "./resumption.ts";
 import type { SessionPing } from "./session-ping.ts";
 
 export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
@@ -39,16 +40,20 @@ export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
 
 /** The part of a MuxSession (session.ts) that its streams use. */
 interface ParentSession
-  extends Pick<Stream, "peerExpiry" | "localEnd" | "peerAddress" | "peerPort"> {
+  extends Pick<Stream, "peerExpiry" | "peerSerial" | "localEnd" | "peerAddress" | "peerPort"> {
   readonly retirement: "none" | "asked" | "retired";
   readonly writer: FrameWriter;
   readonly ping: SessionPing;
   readonly lateResets: Map<number, () => void>;
-  readonly secret: Uint8Array | undefined;
+  readonly secret: string | undefined;
   /** Undefined at the accepting end. */
   readonly target: MeshTarget | undefined;
   peerFor(type: StreamType): MeshPeer | undefined;
   replace(stream: MuxStream): void;
+  retire(): void;
+  abandon(): void;
+  /** Call it before forget(). resendLast() follows if the stream's last frames may be lost. */
+  linger(stream: MuxStream): void;
   forget(stream: MuxStream): void;
 }
 
@@ -62,12 +67,14 @@ export class MuxStream implements Stream {
   /** Payload bytes since the stream began. */
   sent = 0;
   ownEnd: MovedLink["ownEnd"] = "none";
-  /** The time of the last write, on the monotonic clock. */
-  writtenMs = Number.NEGATIVE_INFINITY;
+  /** True if the owner has closed the stream, and its last bytes wait for a new session. */
+  isClosing = false;
   /** True while no data and no `end` may be sent. */
   isSuspended = false;
   /** Set on a stream that only carries this request. */
   resumeRequest: Resume | undefined;
+  /** On such a stream, once it is open: the payload of `resumed`. */
+  missingBytes = 0;
   /** True if the stream may try another session, because its first one may have been stale. */
   mayRedial = false;
   isSessionGone = false;
@@ -111,13 +118,23 @@ export class MuxStream implements Stream {
   }
   /** True for a TCP stream, and for an HTTP stream that has become a tunnel. */
   get isOpaque(): boolean {
-    return this.type === "tcp" || this.#resumption !== undefined;
+    return this.type === "tcp" || this.#resumption?.isRelayed === true;
+  }
+  get isResumable(): boolean {
+    return this.isOpen && this.type !== "connectCheck" && this.resumeRequest === undefined;
+  }
+  /** False for an HTTP client, which closes only when it no longer needs its request. */
+  get #lingers(): boolean {
+    return this.isResumable && (this.isOpaque || this.#session?.target === undefined);
   }
   get isRetiring(): boolean {
     return this.#session?.retirement !== "none" || this.isAppReset; // the mark must not apply to a later response
   }
   get peerExpiry(): Stream["peerExpiry"] {
     return this.#session?.peerExpiry;
+  }
+  get peerSerial(): string | undefined {
+    return this.#session?.peerSerial;
   }
   get localEnd(): string | undefined {
     return this.#session?.localEnd;
@@ -141,13 +158,9 @@ export class MuxStream implements Stream {
       if (code !== undefined && this.isOpaque) this.deps.soon(() => this.#die(code));
       return 0;
     }
-    const { writer } = this.#session as ParentSession;
-    const allowed = Math.min(end - start, this.#sendCredit);
-    const written = writer.writeData(this, bytes, start, start + allowed);
-    this.#sendCredit -= written;
+    const written = this.sendData(bytes, start, end);
     this.#isWriteBlocked = written < end - start;
     this.sent += written;
-    this.writtenMs = this.deps.clock.nowMs();
     return written;
   }
 
@@ -203,12 +216,19 @@ export class MuxStream implements Stream {
   close(): void {
     this.#sendPong();
     this.endWrite();
-    const isInOrder = this.ownEnd === "sent" && this.receiver.bufferedBytes === 0;
-    this.closeWith(isInOrder ? undefined : FRAME.reset);
+    const isRead = this.receiver.bufferedBytes === 0;
+    if (isRead && this.ownEnd === "sent") {
+      this.#leaveInOrder();
+      this.closeWith(undefined);
+    } else if (isRead && this.#lingers && !this.hasFailed) {
+      this.isClosing = true;
+      this.handler = IGNORE;
+      this.receiver.isPaused = false;
+    } else this.reset();
   }
 
   reset(): void {
-    this.closeWith(FRAME.reset);
+    if (!this.isClosing) this.closeWith(FRAME.reset);
   }
 
   /** Closes the stream after one last frame. No event follows. */
@@ -218,6 +238,7 @@ export class MuxStream implements Stream {
     this.#state = "closed";
     this.receiver.close();
     if (kind === FRAME.reset && this.isAttached) this.#resumption?.onResetSent();
+    this.#resumption?.onClosed();
     this.detach();
   }
 
@@ -226,6 +247,14 @@ export class MuxStream implements Stream {
   sendFrame(kind: FrameKind, payload?: Uint8Array | number): void {
     if (this.isAttached && this.#state !== "queued")
       this.#session?.writer.writeControl(kind, this.id, payload);
+  }
+
+  /** Sends as much as credit and session allow, and returns the count. The stream must be attached. */
+  sendData(bytes: Uint8Array, start: number, end: number): number {
+    const { writer } = this.#session as ParentSession;
+    const written = writer.writeData(this, bytes, start, Math.min(end, start + this.#sendCredit));
+    this.#sendCredit -= written;
+    return written;
   }
 
   deliver(bytes: Uint8Array, start: number, end: number): void {
@@ -279,6 +308,10 @@ export class MuxStream implements Stream {
     return () => handlers?.delete(id);
   }
 
+  abandonSession(): void {
+    if (this.isAttached) this.#session?.abandon();
+  }
+
   /** Leaves the session without a frame. */
   detach(): void {
     if (!this.isAttached) return;
@@ -317,14 +350,21 @@ export class MuxStream implements Stream {
     if (this.#state !== "queued" || session !== this.#session) return;
     this.#state = "awaiting";
     this.#copyPeer(session);
-    if (this.resumeRequest === undefined)
-      this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type));
-    else this.sendFrame(FRAME.resume, writeResume(this.resumeRequest));
+    const request = this.resumeRequest;
+    if (request === undefined) this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type));
+    else if (request.id !== undefined) this.sendFrame(FRAME.resume, writeResume(request));
+    else this.sendFrame(FRAME.replace, Buffer.from(request.lostSession ?? "", "hex"));
     if (this.type !== "tcp") this.#opened();
   }
 
   writable(): void {
-    if (this.#state === "open" && this.#sendCredit > 0) this.handler.onWritable(this);
+    if (this.#state !== "open" || this.#sendCredit === 0) return;
+    if (this.isSuspended) this.resumption.resend();
+    else this.handler.onWritable(this);
+  }
+
+  reportSilence(): void {
+    if (this.isOpen) this.handler.onSilence?.(this);
   }
 
   onDelayedOther(): void {
@@ -336,9 +376,9 @@ export class MuxStream implements Stream {
     return this.#state === "open" && bytes <= this.receiver.credit && this.receiver.end === "none";
   }
 
-  /** Returns false on a protocol error. `word` is the payload of `credit` and `release`. */
+  /** Returns false on a protocol error. `word` is the payload, if that is a word. */
   onFrame(kind: FrameKind, word: number): boolean {
-    if (this.#state !== "open") return this.#state === "awaiting" && this.#onReply(kind);
+    if (this.#state !== "open") return this.#state === "awaiting" && this.#onReply(kind, word);
     switch (kind) {
       case FRAME.credit:
         return this.#onCredit(word);
@@ -386,11 +426,31 @@ export class MuxStream implements Stream {
     return true;
   }
 
+  /** Returns true if the stream has left its ended session, and waits to resume. */
+  outlive(end: SessionEnd, unacked: Uint8Array): boolean {
+    return this.isResumable && this.resumption.onSessionEnd(end, unacked);
+  }
+
+  /** Delivers the last bytes and the `end` of the former stream `id`, in a stream without an owner. */
+  resendLast({ secret }: SessionEnd, id: number, unacked: Uint8Array): void {
+    const link = this.resumption.describe(resumeIdOf(secret, id));
+    const rest = new MuxStream(this.type, this.deps, IGNORE, true);
+    rest.isClosing = true;
+    rest.resumption.restore({ ...link, ownEnd: "due", lostSession: secret }, { unacked });
+    rest.resumption.activate();
+  }
+
+  copyPeerOf({ mesh, peerAddress, peerPort }: MuxStream): void {
+    this.mesh = mesh;
+    this.peerAddress = peerAddress;
+    this.peerPort = peerPort;
+  }
+
   /** `code` is an errno name, or a MeshRefusal if the session never opened. */
   onSessionLost(code: string): void {
-    if (this.#resumption?.onSessionLost(code) === true) return;
     this.isSessionGone = true;
-    if (this.isOpen && this.isOpaque && this.receiver.end === "none") this.deps.onTruncated();
+    const isRelaying = this.isResumable && this.isOpaque && !this.isClosing;
+    if (isRelaying && this.receiver.end === "none") this.deps.onTruncated();
     this.fail(code);
   }
 
@@ -406,9 +466,16 @@ export class MuxStream implements Stream {
     this.handler.onOpen(this);
   }
 
-  #onReply(kind: FrameKind): boolean {
-    if (kind === FRAME.accept) this.#opened();
-    else if (kind === FRAME.reset) this.#die("refused");
+  #onReply(kind: FrameKind, word: number): boolean {
+    const request = this.resumeRequest;
+    if (kind === (request?.id === undefined ? FRAME.accept : FRAME.resumed)) {
+      if (word > (request?.unackedBytes ?? 0)) return false;
+      this.missingBytes = word;
+      this.#opened();
+    } else if (kind === FRAME.misdirected) {
+      this.#session?.retire();
+      this.#die("misdirected");
+    } else if (kind === FRAME.reset) this.#die("refused");
     else if (kind === FRAME.decline) this.#die("overloaded");
     else if (kind === FRAME.unknown) this.#die("unknown");
     else return false;
@@ -444,12 +511,18 @@ export class MuxStream implements Stream {
     this.ownEnd = "sent";
     this.sendFrame(FRAME.end);
     this.#leaveIfComplete();
+    if (this.isClosing) this.close();
   }
 
   #leaveIfComplete(): void {
     if (!this.isComplete) return;
-    this.detach();
+    this.#leaveInOrder();
     this.#resumption?.onComplete();
+  }
+
+  #leaveInOrder(): void {
+    if (this.isAttached && this.#lingers) this.#session?.linger(this);
+    this.detach();
   }
 
   #die(code: string): void {

@@ -102,7 +102,11 @@ test("a peer that has used up its share transfers with the initial window", () =
 test("the unread bytes of a restored stream count against the budget", () => {
   const { accepting, budget } = streamWorld(1);
   const moved = { peerAddress: "10.0.0.1", ownEnd: "none" } as MovedLink;
-  const stream = accepting.restore(moved, new Uint8Array(WINDOW_BYTES + 1_000), undefined);
+  const stream = accepting.restore(
+    moved,
+    { unread: new Uint8Array(WINDOW_BYTES + 1_000) },
+    undefined,
+  );
   expect(budget.used).toBe(1_000);
   stream.reset();
   expect(budget.used).toBe(0);
@@ -112,6 +116,8 @@ test.each([
   ["sends beyond its credit", 5, muxFrame(FRAME.data, 1, new Uint8Array(WINDOW_BYTES / 4))],
   ["releases more credit than it has", 1, muxFrame(FRAME.release, 1, WINDOW_BYTES + 1)],
   ["grants more than the largest window", 1, muxFrame(FRAME.credit, 1, WINDOW_BYTES_MAX)],
+  ["acknowledges more than was sent", 1, muxFrame(FRAME.ack, 0, 1_000)],
+  ["changes its user timeout late", 1, muxFrame(FRAME.userTimeout, 0, 5)],
   ["replies to a ping that was not sent", 1, muxFrame(FRAME.sessionPong, 0)],
 ])("a peer that %s is disconnected", (_, times, frame) => {
   const { server, near, clock } = linkOf(1, 1e6);

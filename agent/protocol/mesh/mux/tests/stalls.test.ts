@@ -71,10 +71,15 @@ test("many small writes to streams that were reset do not end their session", ()
   const w = streamWorld(4);
   const [one, two, other] = [connectTcp(w), connectTcp(w), connectTcp(w)];
   for (const { server } of [one, two]) server.stream?.reset();
-  receive(
-    w.sessions[0],
-    Array.from({ length: 40_000 }, (_, i) => muxFrame(FRAME.data, 1 + (i % 2), Uint8Array.of(0))),
-  );
+  // The peer gets all frames at once, before it can write.
+  const frames: Uint8Array[] = [];
+  const near = w.dialled[0] as Stream;
+  near.write = (bytes, start, end) => {
+    frames.push(bytes.slice(start, end));
+    return end - start;
+  };
+  for (let i = 0; i < 20_000; i++) for (const { client } of [one, two]) client.send("x");
+  receive(w.sessions[0], frames);
   other.server.send("alive");
   w.clock.pass(100);
   expect([other.client.text, other.client.closed]).toEqual(["alive", undefined]);
