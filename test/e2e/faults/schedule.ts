@@ -5,6 +5,8 @@ import { SeededRandom } from "../../../agent/base/clock.ts";
 import type { Member } from "../support/mesh.ts";
 import { PORTS } from "./checksums.ts";
 import type { FaultLab, Target } from "./fault-lab.ts";
+import { NETWORK_FAULTS } from "./network-faults.ts";
+import type { TwinLab } from "./twin-lab.ts";
 
 /** Resolves when the fault has ended. `forMs` is its duration, if it has one. */
 type Fault<T> = (lab: FaultLab, target: T, forMs: number) => Promise<void>;
@@ -66,6 +68,22 @@ const SERVER_FAULTS: Readonly<Record<string, Fault<"server">>> = {
   "route change": (lab) => lab.changeRoute(),
 };
 
+/** The names of the faults that a schedule draws from. */
+type FaultNames = Readonly<Record<"host" | "server", readonly string[]>>;
+
+const ALL_FAULTS: FaultNames = {
+  host: Object.keys(HOST_FAULTS),
+  server: Object.keys(SERVER_FAULTS),
+};
+
+/** Faults that must end no connection. An agent that exits closes its sockets, so that is left out. */
+export const SURVIVABLE_FAULTS: FaultNames = {
+  host: [...Object.keys(NETWORK_FAULTS), "freeze", "upgrade"],
+  server: ["kill", "restart", "freeze", "route change"],
+};
+
+export type Schedule = Record<Target, readonly ScheduledFault[]>;
+
 export interface ScheduledFault {
   readonly name: string;
   /** The wait between the end of the target's previous fault and this one. */
@@ -74,25 +92,47 @@ export interface ScheduledFault {
 }
 
 /** The same seed always gives the same schedule. */
-export function scheduleOf(seed: number, count: number): Record<Target, readonly ScheduledFault[]> {
+export function scheduleOf(seed: number, count: number, from = ALL_FAULTS): Schedule {
   const random = new SeededRandom(seed);
   const below = (limit: number): number => Math.floor(random.unit() * limit);
-  const sequenceOf = (faults: object): ScheduledFault[] => {
-    const names = Object.keys(faults);
-    return Array.from({ length: count }, () => ({
+  const sequenceOf = (names: readonly string[]): ScheduledFault[] =>
+    Array.from({ length: count }, () => ({
       name: names[below(names.length)] as string,
       afterMs: 500 + below(4_000),
       forMs: 1_000 + below(6_000),
     }));
-  };
   return {
-    a: sequenceOf(HOST_FAULTS),
-    b: sequenceOf(HOST_FAULTS),
-    server: sequenceOf(SERVER_FAULTS),
+    a: sequenceOf(from.host),
+    b: sequenceOf(from.host),
+    server: sequenceOf(from.server),
   };
 }
 
-export function inject(lab: FaultLab, target: Target, { name, forMs }: ScheduledFault) {
+/** Runs the sequences at the same time, and adds a line to `history` for each fault. */
+export async function runSchedule(
+  schedule: Schedule,
+  history: string[],
+  lab: FaultLab,
+  twin?: TwinLab,
+): Promise<void> {
+  const outcomes = await Promise.allSettled(
+    Object.entries(schedule).map(async ([target, faults]) => {
+      for (const fault of faults) {
+        await sleep(fault.afterMs);
+        history.push(`${new Date().toISOString()} ${target}: ${fault.name} (${fault.forMs} ms)`);
+        await inject(lab, target as Target, fault, twin);
+      }
+    }),
+  );
+  for (const outcome of outcomes) if (outcome.status === "rejected") throw outcome.reason;
+}
+
+const isNetworkFault = (name: string): name is keyof typeof NETWORK_FAULTS =>
+  name in NETWORK_FAULTS;
+
+function inject(lab: FaultLab, target: Target, { name, forMs }: ScheduledFault, twin?: TwinLab) {
+  if (target !== "server" && isNetworkFault(name))
+    return twin?.onBoth((hosts) => NETWORK_FAULTS[name](hosts, target, forMs));
   return target === "server"
     ? SERVER_FAULTS[name]?.(lab, target, forMs)
     : HOST_FAULTS[name]?.(lab, target, forMs);

@@ -1,26 +1,28 @@
 // Runs HTTP/1.1, HTTP/2, gRPC and TCP with checksums through real agents, under seeded faults
 // (schedule.ts). FAULT_SEEDS sets the number of seeds (2 in the full tier), and SEED the first.
 // A seed repeats its schedule, but not the kernel's timing. FAULT_LOGS names a directory that
-// keeps the logs of a failed seed.
-import { expect } from "bun:test";
+// keeps the logs of a failed seed. Each seed also runs beside hosts without agents: `-t twin`.
+import { afterAll, beforeAll, expect } from "bun:test";
 import { cpSync, mkdirSync, readdirSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fullTierTest } from "../../support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { timed } from "../support/timed.ts";
 import { WireCapture } from "../support/wire-capture.ts";
 import { type CallRecord, PROTOCOLS } from "./checksums.ts";
-import { FaultLab, type Target } from "./fault-lab.ts";
-import { inject, scheduleOf } from "./schedule.ts";
+import { FaultLab } from "./fault-lab.ts";
+import { runSchedule, SURVIVABLE_FAULTS, scheduleOf } from "./schedule.ts";
+import { TwinLab } from "./twin-lab.ts";
 
 const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const SEEDS = Number(process.env["FAULT_SEEDS"] ?? 2);
 const FAULTS_PER_TARGET = 8;
+const TWIN_FAULTS_PER_TARGET = 3;
 const RECOVERY_MAX_MS = 60_000;
 /** The mesh has recovered once each lane has passed this many calls in a row, over two connections. */
 const PASSES_IN_A_ROW = 50;
-const test = fullTierTest(
-  process.env["IRONMESH_TIER"] === "full" && (await canRun("seeded faults")),
-);
+const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("seeded faults"));
+const test = fullTierTest(can);
 
 const lanesOf = (lab: FaultLab) => [
   ...Map.groupBy(lab.callsOf("allowed"), ({ lane }) => lane).values(),
@@ -58,17 +60,7 @@ async function runSeed(lab: FaultLab, seed: number, history: string[]): Promise<
   await lab.startClient("guest", 500, FaultLab.TARGETS);
   await lab.startClient("stranger", 500, [ADDRESS.a, ADDRESS.b]);
   await untilHealthy(lab, "all calls pass before the first fault");
-  const sequences = Object.entries(scheduleOf(seed, FAULTS_PER_TARGET));
-  const outcomes = await Promise.allSettled(
-    sequences.map(async ([target, faults]) => {
-      for (const fault of faults) {
-        await sleep(fault.afterMs);
-        history.push(`${new Date().toISOString()} ${target}: ${fault.name} (${fault.forMs} ms)`);
-        await inject(lab, target as Target, fault);
-      }
-    }),
-  );
-  for (const outcome of outcomes) if (outcome.status === "rejected") throw outcome.reason;
+  await runSchedule(scheduleOf(seed, FAULTS_PER_TARGET), history, lab);
   const endedMs = Date.now();
   const recoveryMs = Math.max(0, (await untilHealthy(lab, "all calls pass again")) - endedMs);
   const packets = await wire.stop();
@@ -98,17 +90,52 @@ function keepLogs(lab: FaultLab, seed: number): void {
     if (/\.(log|pcap)$/.test(file)) cpSync(`${from}/${file}`, `${to}/${seed}/${file}`);
 }
 
-for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++)
+/** If `run` fails, prints the faults that it has added to `history`, and keeps the logs. */
+async function withHistory(
+  lab: FaultLab,
+  seed: number,
+  run: (history: string[]) => Promise<void>,
+): Promise<void> {
+  const history: string[] = [];
+  try {
+    await run(history);
+  } catch (cause) {
+    console.error(history.join("\n"));
+    keepLogs(lab, seed);
+    throw cause;
+  }
+}
+
+const labFor = (seed: number) => FaultLab.up(seed % 2 === 0 ? "nft" : "iptables");
+const seeds = Array.from({ length: SEEDS }, (_, i) => FIRST_SEED + i);
+
+for (const seed of seeds)
   test(`no wrong response, repeated POST, plaintext or denied call under faults, and all calls pass afterwards (SEED=${seed})`, async () => {
-    const lab = await FaultLab.up(seed % 2 === 0 ? "nft" : "iptables");
-    const history: string[] = [];
-    try {
-      await runSeed(lab, seed, history);
-    } catch (cause) {
-      console.error(history.join("\n"));
-      keepLogs(lab, seed);
-      throw cause;
-    } finally {
-      await lab.down();
-    }
+    const lab = await labFor(seed);
+    await withHistory(lab, seed, (history) => runSeed(lab, seed, history)).finally(() =>
+      lab.down(),
+    );
   }, 600_000);
+
+// The seeds share the hosts, which take longer to start than a seed takes to run.
+timed(can, "beside a twin without agents", () => {
+  let lab: FaultLab;
+  let twin: TwinLab;
+  beforeAll(async () => {
+    lab = await labFor(FIRST_SEED);
+    twin = await TwinLab.beside(lab.mesh);
+  }, 600_000);
+  afterAll(() => Promise.all([twin?.down(), lab?.down()]), 600_000);
+
+  for (const seed of seeds)
+    test(
+      `the mesh keeps every connection that its twin keeps (SEED=${seed})`,
+      () =>
+        withHistory(lab, seed, async (history) => {
+          const schedule = scheduleOf(seed, TWIN_FAULTS_PER_TARGET, SURVIVABLE_FAULTS);
+          const losses = await twin.lossesThrough(() => runSchedule(schedule, history, lab, twin));
+          expect(losses).toEqual({ withoutMesh: [], onlyWithMesh: [] });
+        }),
+      600_000,
+    );
+});
