@@ -116,6 +116,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     { ...WINDOW_BUDGET_LIMITS, slots: config.windowSlots },
     { slots, hash: (peer) => buckets.hashOf(peer) },
   );
+  loop.budget = budget;
   const crossNetwork = new CrossNetworkDialer({
     network: sockets,
     clock: loop,

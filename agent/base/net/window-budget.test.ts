@@ -15,8 +15,8 @@ test("the window budget limits each peer, and leaves room for the next", () => {
 });
 
 test("threads share the window budget, and a dead thread's share returns", () => {
-  const [memory, held] = [new SharedArrayBuffer(8), new SharedArrayBuffer(8)];
-  const config = { bytesMax: 1_000, peerBytesMax: 400, slots: { first: 0, count: 2 } };
+  const [memory, held] = [new SharedArrayBuffer(12), new SharedArrayBuffer(12)];
+  const config = { bytesMax: 1_000, peerBytesMax: 400, slots: { first: 0, count: 3 } };
   const on = (slots: SharedSlots) => new SharedWindowBudget(config, { slots, hash: () => -1 });
   const survivor = on(new SharedSlots(memory));
   on(new SharedSlots(memory, held)).acquire("a", 300);

@@ -1,5 +1,9 @@
-// The memory budget for receive windows that have grown beyond their initial size. The mux and
-// HTTP/2 share it, on all threads. A window permits a peer to make the agent buffer that much.
+// The memory budget for the buffers of all connections, on all threads. It counts two things:
+//
+// - Reservations: windows beyond their base size, and frames that are not acknowledged. A window
+//   permits a peer to make the agent buffer that much.
+// - The backlog: other bytes that wait for slow readers. It cannot be refused, so reads and base
+//   windows shrink as it grows, down to BUFFER_BYTES_MIN. No connection is reset.
 //
 // A peer may hold as much as remains free, as in ../dynamic-quota.ts, so a new peer finds room.
 // The counters are held slots, so the supervisor releases the share of a dead thread.
@@ -12,29 +16,44 @@ export interface WindowBudget {
   /** Reserves `bytes` even beyond the limits, for data that the agent already holds. */
   charge(peer: string, bytes: number): void;
   release(peer: string, bytes: number): void;
+  /** Changes the backlog. `share` names the connections that isBacklogged() reports together. */
+  addBacklog(bytes: number, share?: string): void;
+  /** The most that a connection should read at once: from BUFFER_BYTES_MIN to 64 KiB. */
+  readonly bufferBytesMax: number;
+  /** True if this share's base windows must shrink to `bufferBytesMax`. */
+  isBacklogged(share: string): boolean;
 }
+
+/** Every connection may hold buffers of this size, which are not counted. */
+export const BUFFER_BYTES_MIN = 4_096;
+/** From these sizes of the backlog on, base windows shrink, then reads too, and then both are minimal. */
+const BACKLOG_BYTES = { high: 12 << 20, higher: 24 << 20, highest: 40 << 20 } as const;
+/** A share with less keeps its windows, so that other services' slow readers do not slow it down. */
+const SHARE_BACKLOG_BYTES = 512 << 10;
+/** Beyond this backlog, no share is spared. */
+const ALL_SHARES_BYTES = 96 << 20;
 
 export interface WindowBudgetConfig {
   /** The limit for all peers together. At most 1 GiB, because slots have 32 bits. */
   readonly bytesMax: number;
   readonly peerBytesMax: number;
-  /** The first slot counts the total. Peers that hash to the same other slot have one share. */
+  /** The first two count the total and the backlog. Peers that hash to the same other slot have one share. */
   readonly slots: { readonly first: number; readonly count: number };
 }
 
 export interface WindowBudgetDeps {
-  readonly slots: Pick<Slots, "hold">;
+  readonly slots: Pick<Slots, "hold" | "read">;
   /** A keyed hash, so that a peer cannot choose its slot. It is the same on all threads. */
   hash(text: string): number;
 }
 
 /** One peer's limit fills 10 Gbit/s over a round trip of 50 ms. */
-export const WINDOW_BUDGET_LIMITS = { bytesMax: 256 << 20, peerBytesMax: 64 << 20 } as const;
+export const WINDOW_BUDGET_LIMITS = { bytesMax: 128 << 20, peerBytesMax: 64 << 20 } as const;
 /**
  * HTTP/2 uses the same counters with a lower limit. Its peers may be anonymous and its credit is
  * irrevocable, so the last quarter is left to the mux.
  */
-export const HTTP2_BUDGET_LIMITS = { ...WINDOW_BUDGET_LIMITS, bytesMax: 192 << 20 } as const;
+export const HTTP2_BUDGET_LIMITS = { ...WINDOW_BUDGET_LIMITS, bytesMax: 96 << 20 } as const;
 
 export class SharedWindowBudget implements WindowBudget {
   readonly #config: WindowBudgetConfig;
@@ -71,6 +90,27 @@ export class SharedWindowBudget implements WindowBudget {
     if (bytes > 0) this.#hold(this.#slotOf(peer), -bytes);
   }
 
+  addBacklog(bytes: number, share?: string): void {
+    this.#hold(this.#config.slots.first + 1, bytes);
+    if (share !== undefined) this.#deps.slots.hold(this.#slotOf(share), bytes);
+  }
+
+  get bufferBytesMax(): number {
+    const bytes = this.#backlogBytes;
+    if (bytes < BACKLOG_BYTES.higher) return 65_536;
+    return bytes < BACKLOG_BYTES.highest ? 16_384 : BUFFER_BYTES_MIN;
+  }
+
+  isBacklogged(share: string): boolean {
+    if (this.#backlogBytes < BACKLOG_BYTES.high) return false;
+    if (this.#backlogBytes >= ALL_SHARES_BYTES) return true;
+    return this.#deps.slots.read(this.#slotOf(share)) >= SHARE_BACKLOG_BYTES;
+  }
+
+  get #backlogBytes(): number {
+    return this.#deps.slots.read(this.#config.slots.first + 1);
+  }
+
   #hold(slot: number, bytes: number): void {
     this.#deps.slots.hold(slot, bytes);
     this.#deps.slots.hold(this.#config.slots.first, bytes);
@@ -78,6 +118,6 @@ export class SharedWindowBudget implements WindowBudget {
 
   #slotOf(peer: string): number {
     const { first, count } = this.#config.slots;
-    return first + 1 + ((this.#deps.hash(peer) >>> 0) % (count - 1));
+    return first + 2 + ((this.#deps.hash(peer) >>> 0) % (count - 2));
   }
 }

@@ -26,7 +26,7 @@ const config = (index: number): ThreadConfig => ({
   allowsTestFaults: false,
   buckets: { memory: new SharedArrayBuffer(16), reserved: 0, seed: [1, 2] },
   connectionsMax: 10,
-  windowSlots: { first: 8, count: 2 },
+  windowSlots: { first: 8, count: 3 },
   callerSlots: { first: 0, count: 2 },
   http: {
     headersMax: 100,

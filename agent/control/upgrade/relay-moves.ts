@@ -173,6 +173,9 @@ export class RelayMoves {
   /** Batches the counts into at most one report per second. */
   #countLost(reason: string, count: number): void {
     if (this.#lost.size === 0) this.#deps.timers.after(1_000, () => this.#reportLost());
+    // An old process may have no thread left for the report, or exit before it.
+    if (this.#outbox !== undefined && !this.#lost.has(reason))
+      this.#deps.log.error("failed to hand over TCP connections: they were reset", { reason });
     this.#lost.set(reason, (this.#lost.get(reason) ?? 0) + count);
   }
 

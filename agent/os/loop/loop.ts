@@ -5,6 +5,7 @@
 // iteration of its loop.
 
 import type { Clock } from "../../base/clock.ts";
+import type { WindowBudget } from "../../base/net/window-budget.ts";
 import { TimerWheel } from "../../base/timer-wheel.ts";
 import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
 import {
@@ -179,6 +180,8 @@ export class Loop implements Clock {
    * exits.
    */
   lingeringStreams = 0;
+  /** Limits the reads of plain TCP streams, and their queues in the kernel. */
+  budget: Pick<WindowBudget, "bufferBytesMax"> = { bufferBytesMax: 65_536 };
   /** Called before a stream's close() sends a reset. */
   onReset: (fd: number) => void = () => {};
   /**

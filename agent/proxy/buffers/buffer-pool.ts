@@ -1,5 +1,7 @@
 // A pool of byte buffers in size classes, for unsent bytes, incomplete heads and requests stored
-// for a retry. Buffers are returned after use, so an idle connection holds none.
+// for a retry. Buffers are returned after use, so an idle connection holds none. Large ones
+// count as backlog while they are in use.
+import { BUFFER_BYTES_MIN, type WindowBudget } from "../../base/net/window-budget.ts";
 
 const CLASSES = [256, 1024, 4096, 16_384, 73_728] as const;
 /**
@@ -13,13 +15,21 @@ export class BufferPool {
   readonly #free: Uint8Array[][] = CLASSES.map(() => []);
   /** Test builds overwrite returned buffers to expose use after free. */
   readonly #poisons: boolean;
+  readonly #budget: Pick<WindowBudget, "addBacklog">;
 
-  constructor(config: { poisons: boolean }) {
+  constructor(config: { poisons: boolean }, budget: Pick<WindowBudget, "addBacklog">) {
+    this.#budget = budget;
     this.#poisons = config.poisons;
   }
 
   /** Returns a buffer of at least `bytes` bytes. Its contents are not cleared. */
   take(bytes: number): Uint8Array {
+    const buffer = this.#allocate(bytes);
+    if (buffer.length > BUFFER_BYTES_MIN) this.#budget.addBacklog(buffer.length);
+    return buffer;
+  }
+
+  #allocate(bytes: number): Uint8Array {
     for (let i = 0; i < CLASSES.length; i++) {
       const size = CLASSES[i] as number;
       if (bytes <= size) return this.#free[i]?.pop() ?? new Uint8Array(size);
@@ -33,6 +43,7 @@ export class BufferPool {
   }
 
   give(buffer: Uint8Array): void {
+    if (buffer.length > BUFFER_BYTES_MIN) this.#budget.addBacklog(-buffer.length);
     if (this.#poisons) buffer.fill(0xdb);
     const at = CLASSES.indexOf(buffer.length as (typeof CLASSES)[number]);
     const free = this.#free[at];

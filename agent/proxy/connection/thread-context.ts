@@ -105,7 +105,7 @@ export class ThreadContext {
     };
     this.requestHead = new RequestHead(headersMax + TAIL_FIELDS_MAX, FORGEABLE);
     this.responseHead = new ResponseHead(headersMax + TAIL_FIELDS_MAX);
-    this.buffers = new BufferPool({ poisons: config.poisonsBuffers });
+    this.buffers = new BufferPool({ poisons: config.poisonsBuffers }, deps.http2.budget);
     this.names = new ResolvedHosts((name) => deps.useName(name));
     this.open = new OpenConnections(config, {
       now: () => this.nowMs(),

@@ -24,9 +24,9 @@ export const FRAME = {
 
   /** Payload: further bytes that the receiver of this frame may send, as a word. */
   credit: 6,
-  /** Asks for the unused credit beyond WINDOW_BYTES. */
+  /** Asks for the unused credit beyond the base window. */
   reclaim: 7,
-  /** The reply to `reclaim`. Payload: the bytes given up, as a word. */
+  /** Follows `reclaim` or `window`. Payload: the bytes given up, as a word. */
   release: 8,
 
   /** The current request has not reached the app. An error response or `reset` follows. */
@@ -77,6 +77,8 @@ export const FRAME = {
   replace: 29,
   /** Payload: the seconds of silence that end this session, as a word. Compare RFC 5482. */
   userTimeout: 32,
+  /** Payload: the base window of the sender's streams, as a word. See session-window.ts. */
+  window: 33,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 
@@ -134,6 +136,7 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.timingRequest]: { from: "dialler" },
   [FRAME.timing]: { bytes: TIMING_BYTES, from: "acceptor" },
   [FRAME.ack]: { bytes: WORD_BYTES, isOfSession: true },
+  [FRAME.window]: { bytes: WORD_BYTES, isOfSession: true },
   [FRAME.resumed]: { bytes: WORD_BYTES, from: "acceptor" },
   [FRAME.misdirected]: { from: "acceptor" },
   [FRAME.replace]: { bytes: SECRET_BYTES, from: "dialler" },

@@ -1,5 +1,6 @@
 // The mux sessions of one thread: a Network whose mesh dials are streams multiplexed over a few TLS
 // connections between agents, and the accepting side of those.
+import type { Timer } from "../../../base/clock.ts";
 import { FairSet } from "../../../base/fair-set.ts";
 import {
   type DialTarget,
@@ -24,6 +25,8 @@ const ACCEPTED_MAX = 8_192;
 const RETIRE_WAIT_MS = 1_000;
 /** Time for a peer to confirm that it has read the last frames. A restart waits for it. */
 const CONFIRM_WAIT_MS = 3_000;
+/** Bounds the cost of a backlog that stays near a threshold. */
+const WINDOW_UPDATE_MS = 10;
 
 export interface MuxPoolConfig extends Pick<MuxSessionDeps, "alpns"> {
   /** The ALPN of a session's connection. Only dials with one of `alpns` are multiplexed. */
@@ -38,6 +41,7 @@ type OwnDeps =
   | "freeChunks"
   | "lingering"
   | "detached"
+  | "onWindowLowered"
   | "progress"
   | "dialResume"
   | "preconnect";
@@ -70,6 +74,7 @@ export class MuxPool implements Network {
   /** Grouped by the peer's host. */
   readonly #accepted: FairSet<Accepted>;
   #isDraining = false;
+  #windowUpdate: Timer | undefined;
 
   constructor(
     { alpns, sessionAlpn, acceptedMax = ACCEPTED_MAX }: MuxPoolConfig,
@@ -86,6 +91,7 @@ export class MuxPool implements Network {
       freeChunks: [],
       lingering: { count: 0 },
       detached: new Map(),
+      onWindowLowered: () => this.#updateWindows(),
       progress: new Map(),
       preconnect: (target, onOpen) => this.#dialler.preconnect(target, onOpen),
       dialResume: (target, resume, handler) => this.#open("tcp", target, handler, resume),
@@ -214,6 +220,13 @@ export class MuxPool implements Network {
       isDrained &&= (ping.isConfirmed && !writer.hasUnsent) || ping.waitedMs > CONFIRM_WAIT_MS;
     }
     return isDrained;
+  }
+
+  #updateWindows(): void {
+    this.#windowUpdate ??= this.#deps.timers.after(WINDOW_UPDATE_MS, () => {
+      this.#windowUpdate = undefined;
+      for (const { window } of this.#sessions()) window.update();
+    });
   }
 
   *#sessions(): Iterable<MuxSession> {

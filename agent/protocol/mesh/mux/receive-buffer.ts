@@ -2,10 +2,11 @@
 // blocks would survive a collection or two, and only a full garbage collection would free them.
 import { concat } from "../../../base/bytes.ts";
 import { copyBytes } from "../../../base/copy-bytes.ts";
+import { BUFFER_BYTES_MIN } from "../../../base/net/window-budget.ts";
 
-const BLOCK_BYTES = 16_384;
+const BLOCK_BYTES = BUFFER_BYTES_MIN;
 /** 4 MiB of free blocks. The rest is garbage collected. */
-const FREE_MAX = 256;
+const FREE_MAX = 1_024;
 
 export class ReceiveBuffer {
   length = 0;

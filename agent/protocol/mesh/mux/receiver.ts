@@ -3,13 +3,20 @@
 //
 //   window = credit + buffered bytes + delivered bytes whose credit was not returned yet
 import { copyBytes } from "../../../base/copy-bytes.ts";
-import { EDIT_HEADROOM, type Scratch } from "../../../base/net/net.ts";
+import { EDIT_HEADROOM, type MeshPeer, type Scratch } from "../../../base/net/net.ts";
 import { NO_BYTES } from "../../../base/net/relay-state.ts";
+import { BUFFER_BYTES_MIN } from "../../../base/net/window-budget.ts";
 import { FRAME, type FrameKind, PAYLOAD_BYTES_MAX, WINDOW_BYTES } from "./frame.ts";
 import { ReceiveBuffer } from "./receive-buffer.ts";
+import { shareOf } from "./session-window.ts";
 import { WindowTuner, type WindowTunerDeps } from "./window-tuner.ts";
 
 export const STAGE_BYTES = PAYLOAD_BYTES_MAX + EDIT_HEADROOM;
+/**
+ * A lowered window grows only after this many bytes. Until the kernel's buffers are full, a stalled
+ * reader looks like a fast one.
+ */
+const KERNEL_BYTES = 1 << 20;
 
 export interface ReceiverDeps extends WindowTunerDeps {
   /**
@@ -25,6 +32,9 @@ export interface ReceiverDeps extends WindowTunerDeps {
 interface ReceivingStream {
   readonly deps: ReceiverDeps;
   readonly peerAddress: string;
+  readonly mesh: MeshPeer | undefined;
+  /** See SessionWindow. */
+  readonly baseWindowBytes: number;
   /** False while the stream is in no session. */
   readonly isAttached: boolean;
   deliver(bytes: Uint8Array, start: number, end: number): void;
@@ -45,6 +55,11 @@ export class Receiver {
   #buffer: ReceiveBuffer | undefined;
   /** Undefined until the stream has carried a quarter of a window. */
   #tuner: WindowTuner | undefined;
+  /** This stream's part of the budget's backlog. */
+  #backlogBytes = 0;
+  /** Bytes that were read since the base window was lowered. */
+  #readWhileLowered = 0;
+  #isReclaiming = false;
 
   constructor(stream: ReceivingStream) {
     this.#stream = stream;
@@ -61,7 +76,7 @@ export class Receiver {
     return this.#buffer?.toBytes() ?? NO_BYTES;
   }
   get #windowBytes(): number {
-    return this.#tuner === undefined ? WINDOW_BYTES : this.#tuner.windowBytes;
+    return this.#stream.baseWindowBytes + (this.#tuner?.growthBytes ?? 0);
   }
   get #owedBytes(): number {
     return this.#windowBytes - this.credit - this.bufferedBytes;
@@ -81,10 +96,12 @@ export class Receiver {
 
   /** Delivers buffered bytes until the owner pauses. */
   catchUp(): void {
-    const { bytes, start } = this.#stream.deps.stage;
+    const { stage, budget } = this.#stream.deps;
+    const { bytes, start } = stage;
     while (this.#buffer !== undefined && !this.isPaused) {
-      const count = this.#buffer.shift(bytes, start, PAYLOAD_BYTES_MAX);
+      const count = this.#buffer.shift(bytes, start, budget.bufferBytesMax);
       if (this.#buffer.length === 0) this.#buffer = undefined;
+      this.#countBacklog();
       this.#deliver(bytes, start, start + count);
     }
   }
@@ -92,7 +109,7 @@ export class Receiver {
   /** Gives the peer all the credit that the window allows. */
   sendCredit(): void {
     const bytes = this.#owedBytes;
-    if (bytes === 0) return;
+    if (bytes <= 0) return;
     this.credit += bytes;
     this.#stream.sendFrame(FRAME.credit, bytes);
   }
@@ -101,13 +118,16 @@ export class Receiver {
   onRelease(bytes: number): boolean {
     if (bytes > this.credit) return false;
     this.credit -= bytes;
-    this.#tuner?.shrink(this.credit + this.bufferedBytes);
+    if (this.#isReclaiming)
+      this.#tuner?.shrink(this.credit + this.bufferedBytes - this.#stream.baseWindowBytes);
+    this.#isReclaiming = false;
+    this.#countBacklog();
     return true;
   }
 
   restore(unread: Uint8Array): void {
-    if (unread.length > 0) this.#add(unread, 0, unread.length);
     if (unread.length > WINDOW_BYTES) this.#startTuner().restore(unread.length);
+    if (unread.length > 0) this.#add(unread, 0, unread.length);
   }
 
   /** Frees the buffer and the window. */
@@ -115,11 +135,22 @@ export class Receiver {
     this.#buffer?.clear();
     this.#buffer = undefined;
     this.#tuner?.shrink(0);
+    this.#countBacklog();
   }
 
   #add(bytes: Uint8Array, start: number, end: number): void {
     this.#buffer ??= new ReceiveBuffer(this.#stream.deps.freeBlocks);
     this.#buffer.add(bytes, start, end);
+    this.#countBacklog();
+  }
+
+  /** The window's growth is reserved already. */
+  #countBacklog(): void {
+    const coveredBytes = BUFFER_BYTES_MIN + (this.#tuner?.growthBytes ?? 0);
+    const change = Math.max(0, this.bufferedBytes - coveredBytes) - this.#backlogBytes;
+    if (change === 0) return;
+    this.#backlogBytes += change;
+    this.#stream.deps.budget.addBacklog(change, shareOf(this.#stream.mesh));
   }
 
   #deliver(bytes: Uint8Array, start: number, end: number): void {
@@ -127,15 +158,21 @@ export class Receiver {
     stream.deliver(bytes, start, end);
     const owedBytes = this.#owedBytes;
     if (owedBytes < this.#windowBytes / 4 || !stream.isAttached || this.end !== "none") return;
-    this.#startTuner().onRead(owedBytes, stream.measureRttMs());
+    const { baseWindowBytes } = stream;
+    const isLowered = baseWindowBytes < WINDOW_BYTES;
+    this.#readWhileLowered = isLowered ? this.#readWhileLowered + owedBytes : 0;
+    if (!isLowered || this.#readWhileLowered > KERNEL_BYTES)
+      this.#startTuner().onRead(owedBytes, stream.measureRttMs(), baseWindowBytes);
     this.sendCredit();
   }
 
   #startTuner(): WindowTuner {
     const stream = this.#stream;
-    this.#tuner ??= new WindowTuner(stream.peerAddress, stream.deps, () =>
-      stream.sendFrame(FRAME.reclaim),
-    );
+    this.#tuner ??= new WindowTuner(stream.peerAddress, stream.deps, () => {
+      this.#isReclaiming = true;
+      this.#readWhileLowered = 0;
+      stream.sendFrame(FRAME.reclaim);
+    });
     return this.#tuner;
   }
 }

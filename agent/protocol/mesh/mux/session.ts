@@ -35,6 +35,7 @@ import { FrameWriter } from "./frame-writer.ts";
 import type { OutputBufferDeps } from "./output-buffer.ts";
 import type { SessionEnd } from "./resumption.ts";
 import { SessionPing } from "./session-ping.ts";
+import { SessionWindow, shareOf } from "./session-window.ts";
 import { requestReplacement } from "./silent-session.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";
 
@@ -65,6 +66,8 @@ export interface MuxSessionDeps extends MuxStreamDeps, OutputBufferDeps {
   readonly lingering: { count: number };
   /** The names that streams report as their ALPN. */
   readonly alpns: Readonly<Record<StreamType, string>>;
+  /** A session has lowered its window. The others should follow before their data arrives. */
+  onWindowLowered(): void;
   /** From a cryptographic generator. */
   randomBytes(count: number): Uint8Array;
   /** Reports an internal error. Only this connection is closed. */
@@ -91,6 +94,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   readonly copiesInput = true;
   readonly writer: FrameWriter;
   readonly ping: SessionPing;
+  readonly window: SessionWindow;
   /** Handlers for a reset of the streams that have left this session and are redialling, by id. */
   readonly lateResets = new Map<number, () => void>();
   /** Undefined at the accepting end. */
@@ -136,6 +140,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
       freeChunks: deps.freeChunks,
       beforeFlush: () => this.#acknowledge(ACK_BYTES_MIN),
     });
+    this.window = new SessionWindow(deps.budget, (bytes) =>
+      this.writer.writeControl(FRAME.window, 0, bytes),
+    );
     this.ping = new SessionPing(deps.clock, () => this.writer.writeControl(FRAME.sessionPing, 0));
   }
 
@@ -341,6 +348,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.connection = connection;
     this.writer.open(connection);
     connection.handler = this;
+    this.window.share = shareOf(connection.mesh);
+    this.window.update();
     if (this.target === undefined) return;
     const secret = this.#deps.randomBytes(SECRET_BYTES);
     this.secret = readSecret(secret, 0);
@@ -356,6 +365,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     try {
       if (!this.#reader.read(bytes, start, end)) this.reset("EPROTO");
       this.#acknowledge(ACK_BYTES_MAX);
+      if (this.window.update()) this.#deps.onWindowLowered();
     } catch (error) {
       this.#deps.bug(error);
       this.reset();
@@ -462,6 +472,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   #onSessionFrame(kind: FrameKind, bytes: Uint8Array, at: number): boolean {
     if (kind === FRAME.ack) return this.#onAck(readWord(bytes, at));
+    if (kind === FRAME.window) return this.window.onAnnounced(readWord(bytes, at));
     if (kind === FRAME.secret) return this.#onSecret(readSecret(bytes, at));
     if (kind === FRAME.userTimeout) return this.#onUserTimeout(1_000 * readWord(bytes, at));
     if (kind === FRAME.sessionPing) {

@@ -32,6 +32,7 @@ import type { FrameWriter } from "./frame-writer.ts";
 import { Receiver, type ReceiverDeps } from "./receiver.ts";
 import { Resumption, type ResumptionDeps, type SessionEnd } from "./resumption.ts";
 import type { SessionPing } from "./session-ping.ts";
+import type { SessionWindow } from "./session-window.ts";
 
 export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
   /** Called if a TCP stream fails because its session has ended. */
@@ -44,6 +45,7 @@ interface ParentSession
   readonly retirement: "none" | "asked" | "retired";
   readonly writer: FrameWriter;
   readonly ping: SessionPing;
+  readonly window: SessionWindow;
   readonly lateResets: Map<number, () => void>;
   readonly secret: string | undefined;
   /** Undefined at the accepting end. */
@@ -90,6 +92,8 @@ export class MuxStream implements Stream {
   #session: ParentSession | undefined;
   #state: "queued" | "awaiting" | "open" | "closed";
   #sendCredit = WINDOW_BYTES;
+  /** The peer's base window at the last write. */
+  #sendBaseBytes = WINDOW_BYTES;
   #isWriteBlocked = false;
   #owesPong = false;
   /** The error code to report once the buffered data has been delivered. */
@@ -132,6 +136,9 @@ export class MuxStream implements Stream {
   }
   get peerExpiry(): Stream["peerExpiry"] {
     return this.#session?.peerExpiry;
+  }
+  get baseWindowBytes(): number {
+    return this.#session?.window.receiveBytes ?? WINDOW_BYTES;
   }
   get peerSerial(): string | undefined {
     return this.#session?.peerSerial;
@@ -251,7 +258,10 @@ export class MuxStream implements Stream {
 
   /** Sends as much as credit and session allow, and returns the count. The stream must be attached. */
   sendData(bytes: Uint8Array, start: number, end: number): number {
-    const { writer } = this.#session as ParentSession;
+    const { writer, window } = this.#session as ParentSession;
+    if (window.sendBytes < this.#sendBaseBytes)
+      this.#release(this.#sendBaseBytes - window.sendBytes);
+    this.#sendBaseBytes = window.sendBytes;
     const written = writer.writeData(this, bytes, start, Math.min(end, start + this.#sendCredit));
     this.#sendCredit -= written;
     return written;
@@ -385,8 +395,7 @@ export class MuxStream implements Stream {
       case FRAME.release:
         return this.receiver.onRelease(word);
       case FRAME.reclaim:
-        this.sendFrame(FRAME.release, Math.max(0, this.#sendCredit - WINDOW_BYTES));
-        this.#sendCredit = Math.min(this.#sendCredit, WINDOW_BYTES);
+        this.#release(this.#sendCredit);
         return true;
       case FRAME.end:
         this.#onPeerEnd();
@@ -480,6 +489,14 @@ export class MuxStream implements Stream {
     else if (kind === FRAME.unknown) this.#die("unknown");
     else return false;
     return true;
+  }
+
+  /** Gives up at most `bytesMax` of the credit beyond the base window. */
+  #release(bytesMax: number): void {
+    const { window } = this.#session as ParentSession;
+    const bytes = Math.max(0, Math.min(bytesMax, this.#sendCredit - window.sendBytes));
+    this.#sendCredit -= bytes;
+    this.sendFrame(FRAME.release, bytes);
   }
 
   #onCredit(bytes: number): boolean {

@@ -1,5 +1,5 @@
-// Sizes the receive window of a stream by its bandwidth-delay product. Growth beyond WINDOW_BYTES
-// comes from the agent's budget, and an idle stream returns it.
+// Sizes the receive window of a stream by its bandwidth-delay product. Growth beyond the base
+// window comes from the agent's budget, and an idle stream returns it.
 
 import type { Clock, Timer, Timers } from "../../../base/clock.ts";
 import { BdpEstimator } from "../../../base/net/bdp-estimator.ts";
@@ -16,7 +16,7 @@ export interface WindowTunerDeps {
 }
 
 export class WindowTuner {
-  windowBytes = WINDOW_BYTES;
+  growthBytes = 0;
   readonly #peer: string;
   readonly #deps: WindowTunerDeps;
   readonly #onIdle: () => void;
@@ -32,12 +32,12 @@ export class WindowTuner {
   }
 
   /** Records bytes that the owner has read. `rttMs` is 0 until it was measured. */
-  onRead(bytes: number, rttMs: number): void {
+  onRead(bytes: number, rttMs: number, baseBytes: number): void {
     const nowMs = this.#deps.clock.nowMs();
     this.#recentBytes += bytes;
     this.#estimator ??= new BdpEstimator(nowMs);
-    const wanted = Math.min(this.#estimator.onRead(bytes, nowMs, rttMs), WINDOW_BYTES_MAX);
-    const growth = wanted - this.windowBytes;
+    const wanted = this.#estimator.onRead(bytes, nowMs, rttMs) - baseBytes;
+    const growth = Math.min(wanted, WINDOW_BYTES_MAX - WINDOW_BYTES) - this.growthBytes;
     if (growth > 0) this.#grow(this.#deps.budget.acquire(this.#peer, growth));
   }
 
@@ -46,32 +46,31 @@ export class WindowTuner {
    * otherwise free its share by pausing and resuming full streams.
    */
   restore(unreadBytes: number): void {
-    const growth = Math.max(0, unreadBytes - this.windowBytes);
+    const growth = Math.max(0, unreadBytes - WINDOW_BYTES);
     this.#deps.budget.charge(this.#peer, growth);
     this.#grow(growth);
   }
 
-  /** Returns everything to the budget, except for `neededBytes` and the initial window. */
+  /** Returns all growth to the budget, except for `neededBytes`. */
   shrink(neededBytes: number): void {
-    const windowBytes = Math.max(WINDOW_BYTES, neededBytes);
-    if (windowBytes < this.windowBytes)
-      this.#deps.budget.release(this.#peer, this.windowBytes - windowBytes);
-    this.windowBytes = windowBytes;
+    const growthBytes = Math.min(this.growthBytes, Math.max(0, neededBytes));
+    this.#deps.budget.release(this.#peer, this.growthBytes - growthBytes);
+    this.growthBytes = growthBytes;
     this.#estimator = undefined;
-    if (windowBytes > WINDOW_BYTES) return;
+    if (growthBytes > 0) return;
     this.#idleCheck?.cancel();
     this.#idleCheck = undefined;
   }
 
   #grow(bytes: number): void {
-    this.windowBytes += bytes;
+    this.growthBytes += bytes;
     if (bytes > 0 && this.#idleCheck === undefined) this.#scheduleIdleCheck();
   }
 
   #scheduleIdleCheck(): void {
     this.#recentBytes = 0;
     this.#idleCheck = this.#deps.timers.after(IDLE_AFTER_MS, () => {
-      const isIdle = this.#recentBytes < this.windowBytes;
+      const isIdle = this.#recentBytes < WINDOW_BYTES + this.growthBytes;
       this.#scheduleIdleCheck();
       if (isIdle) this.#onIdle();
     });
