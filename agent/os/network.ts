@@ -12,7 +12,9 @@ import type {
 import { err, type Result } from "../base/result.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
 import { connectTcp, connectUnix } from "./loop/socket.ts";
+import { isAccepting } from "./netlink/socket-owner.ts";
 import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "./sys/marks.ts";
+import { probeUnix, resetIfConnected } from "./tcp/local-probe.ts";
 import { OwnSources } from "./tcp/source-address.ts";
 import { SCRATCH_END, TcpStream } from "./tcp/tcp.ts";
 import type { AppDials } from "./tcp/transparent-dial.ts";
@@ -57,12 +59,32 @@ export class OsNetwork implements Network {
   dial(target: DialTarget, handler: StreamHandler): Stream {
     if (target.is === "mesh") return this.#mesh.dial(target, handler);
     const { tls } = target;
-    if (tls !== undefined && target.isProbe === undefined)
-      return this.#tlsOriginator.dial({ ...target, tls }, handler);
+    if (target.isProbe) return this.#probe(target, handler);
+    if (tls !== undefined) return this.#tlsOriginator.dial({ ...target, tls }, handler);
+    return this.#streamOf(this.#connect(target), target, handler);
+  }
+
+  #probe(target: PlainTarget, handler: StreamHandler): Stream {
+    const loop = this.#loop;
+    const { address, from, isPublished } = target;
+    if (address.startsWith(UNIX))
+      return this.#settled(target, handler, probeUnix(loop, address.slice(UNIX.length)));
+    // The listener of a published port may be a proxy, which outlives the container's server.
+    if (from !== undefined && !isPublished && isAccepting(loop, target))
+      return this.#settled(target, handler);
     const fd = this.#connect(target);
-    if (fd.ok) return new TcpStream(this.#loop, fd.value, handler, target, true);
+    if (fd.ok && resetIfConnected(loop, fd.value)) return this.#settled(target, handler);
+    return this.#streamOf(fd, target, handler);
+  }
+
+  #streamOf(fd: Result<number, string>, target: PlainTarget, handler: StreamHandler): Stream {
+    if (!fd.ok) return this.#settled(target, handler, fd.error);
+    return new TcpStream(this.#loop, fd.value, handler, target, true);
+  }
+
+  #settled(target: PlainTarget, handler: StreamHandler, failure?: string): Stream {
     const stream = new UnopenedStream(handler, target);
-    this.#loop.again({ onReady: () => stream.fail(fd.error) });
+    this.#loop.again({ onReady: () => stream.report(failure) });
     return stream;
   }
 
@@ -97,7 +119,7 @@ export class OsNetwork implements Network {
   }
 }
 
-/** A dial that failed immediately. The failure is reported after dial() has returned. */
+/** A dial that failed, or a probe that succeeded, within dial(). It reports that afterwards. */
 class UnopenedStream implements Stream {
   handler: StreamHandler;
   readonly mesh = undefined;
@@ -111,10 +133,11 @@ class UnopenedStream implements Stream {
     this.peerAddress = target.address;
     this.peerPort = target.port;
   }
-  fail(code: string): void {
+  report(code: string | undefined): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    this.handler.onClose(this, { is: "connect_failed", code });
+    if (code === undefined) this.handler.onOpen(this);
+    else this.handler.onClose(this, { is: "connect_failed", code });
   }
   write(): number {
     return 0;

@@ -19,7 +19,13 @@ import { scaleCase } from "./cases/scale-case.ts";
 import type { Lab } from "./lab.ts";
 import type { Row } from "./table.ts";
 import { memoryCase, startCase } from "./targets/agent-cases.ts";
-import { besideBulkCase, lossCase, postgresCase, redisCase } from "./targets/database-cases.ts";
+import {
+  besideBulkCase,
+  connectCase,
+  lossCase,
+  postgresCase,
+  redisCase,
+} from "./targets/database-cases.ts";
 import { http2LinkCase } from "./targets/http2-link-case.ts";
 import { tracesCase } from "./targets/traces-case.ts";
 import { downloadCase, iperfCase, longLinkCase } from "./targets/transfer-cases.ts";
@@ -33,6 +39,7 @@ export const TARGET_CASES: Cases = {
   redis50: (lab, pace) => redisCase(lab, pace, { connections: 50 }, { must: 0.58, goal: 0.42 }),
   redis1: (lab, pace) => redisCase(lab, pace, { connections: 1 }, { must: 0.95, goal: 0.7 }),
   "redis-new": (lab, pace) => redisCase(lab, pace, RECONNECTING, { must: 0.4, goal: 0.18 }),
+  connect: connectCase,
   postgres: (lab, pace) => postgresCase(lab, pace, { connections: 16 }),
   "postgres-new": (lab, pace) => postgresCase(lab, pace, RECONNECTING),
   memory: memoryCase,

@@ -191,13 +191,16 @@ export function connectTcp(
 
 /**
  * Connects to a unix socket (unix(7)), or fails immediately: `EAGAIN` if the app's backlog is full.
- * `@NAME` is an abstract socket.
+ * `@NAME` is an abstract socket. A failure closes the socket, also a `given` one.
  */
-export function connectUnix(loop: Loop, path: string): Result<number, string> {
+export function connectUnix(loop: Loop, path: string, given?: number): Result<number, string> {
   const { libc, arena } = loop;
   const name = Buffer.from(path.startsWith("@") ? `\0${path.slice(1)}` : path);
-  if (name.length > UNIX_PATH_MAX) return err("ENAMETOOLONG");
-  const fd = libc.socket(AF_UNIX, SOCK_STREAM | SOCK_FLAGS, 0);
+  if (name.length > UNIX_PATH_MAX) {
+    if (given !== undefined) libc.close(given);
+    return err("ENAMETOOLONG");
+  }
+  const fd = given ?? libc.socket(AF_UNIX, SOCK_STREAM | SOCK_FLAGS, 0);
   if (fd < 0) return err(errnoName(loop.errno()));
   arena.bytes.fill(0, SOCKADDR_AT, SOCKADDR_AT + 2 + UNIX_PATH_MAX + 1);
   arena.bytes[SOCKADDR_AT] = AF_UNIX;

@@ -7,7 +7,15 @@ import type {
   PendingConnect,
 } from "../../base/net/pending-connect.ts";
 import { ARGUMENTS_AT, type Loop, RECEIVE_AT, RECEIVE_BYTES, type Watcher } from "../loop/loop.ts";
-import { EPERM, errnoName, type Libc, MSG_DONTWAIT } from "../sys/libc.ts";
+import { setOption } from "../loop/socket.ts";
+import {
+  EPERM,
+  errnoName,
+  type Libc,
+  MSG_DONTWAIT,
+  SO_RCVBUFFORCE,
+  SOL_SOCKET,
+} from "../sys/libc.ts";
 import { HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "../sys/marks.ts";
 import { type PacketEnds, readIpPacket } from "./ip-packet.ts";
 import { HEADER_BYTES } from "./netfilter.ts";
@@ -35,6 +43,7 @@ const UID = 16;
 /** Attributes of a configuration message. */
 const COMMAND = 1;
 const PARAMS = 2;
+const QUEUE_LENGTH = 3;
 const MASK = 4;
 const FLAGS = 5;
 const BIND = 1;
@@ -43,6 +52,10 @@ const COPY_PACKET = 2;
 const FAIL_OPEN = 1;
 /** The kernel reports the uid of a local socket (Linux 3.14). */
 const WITH_UID = 8;
+
+/** Further SYNs pass unchecked. The socket's default buffer would hold only about 200. */
+const QUEUED_MAX = 8_192;
+const BYTES_PER_MESSAGE = 1_024;
 
 const DROP = 0;
 const ACCEPT = 1;
@@ -109,9 +122,11 @@ export class ConnectQueue implements Watcher {
   #bind(fd: number): number {
     const error = this.#configure(fd, [[COMMAND, [BIND << 24]]]);
     if (error !== 0) return error;
+    setOption(this.#loop, fd, SOL_SOCKET, SO_RCVBUFFORCE, QUEUED_MAX * BYTES_PER_MESSAGE);
     // struct nfqnl_msg_config_params is packed: 4 bytes and 1.
     return this.#configure(fd, [
       [PARAMS, [COPY_BYTES, COPY_PACKET << 24], 5],
+      [QUEUE_LENGTH, [QUEUED_MAX]],
       [MASK, [FAIL_OPEN | WITH_UID]],
       [FLAGS, [FAIL_OPEN | WITH_UID]],
     ]);

@@ -25,6 +25,8 @@ const REQUEST_BYTES = 72;
 const SOCKID_AT = NLMSG_HEADER_BYTES + 8;
 /** Offsets in a response: struct inet_diag_msg after its header. */
 const BOUND_AT = NLMSG_HEADER_BYTES + 8;
+/** For a listener: the length of its accept queue, and then its backlog. */
+const QUEUES_AT = NLMSG_HEADER_BYTES + 56;
 const UID_AT = NLMSG_HEADER_BYTES + 64;
 const INODE_AT = NLMSG_HEADER_BYTES + 68;
 
@@ -64,6 +66,16 @@ export function isConnected(
     query(loop, IPPROTO_TCP, own, peer) &&
     loop.arena.bytes[RESPONSE_AT + NLMSG_HEADER_BYTES + 1] !== LISTEN
   );
+}
+
+/**
+ * Whether a TCP listener would accept a connection to this local address now. False if its accept
+ * queue is full, or if it is bound to a device. Costs four system calls.
+ */
+export function isAccepting(loop: Loop, to: OriginalDestination): boolean {
+  if (!query(loop, IPPROTO_TCP, to, { address: to.address, port: 0 })) return false;
+  const at = (RESPONSE_AT + QUEUES_AT) >> 2;
+  return (loop.arena.words[at] as number) <= (loop.arena.words[at + 1] as number);
 }
 
 /**

@@ -78,6 +78,7 @@ export const SO_RCVBUF = 8;
 export const SO_KEEPALIVE = 9;
 export const SO_LINGER = 13;
 export const SO_REUSEPORT = 15;
+export const SO_RCVBUFFORCE = 33;
 export const SO_MARK = 36;
 export const SO_BINDTODEVICE = 25;
 export const SO_SNDTIMEO = 21;
@@ -133,6 +134,7 @@ const NAMES: { readonly [code: number]: string } = {
   103: "ECONNABORTED",
   104: "ECONNRESET",
   105: "ENOBUFS",
+  106: "EISCONN",
   110: "ETIMEDOUT",
   111: "ECONNREFUSED",
   113: "EHOSTUNREACH",

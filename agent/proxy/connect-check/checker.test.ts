@@ -239,3 +239,51 @@ test("a port that the remote host has removed is refused, also over an open sess
   call(100);
   expect(results).toEqual(["refused"]);
 });
+
+/** A service with three endpoints without an agent, on the ports 9000 to 9002. */
+function threeEndpoints() {
+  const mesh = meshOf();
+  const ports = service().ports.map((port) => ({ ...port, protocol: "tcp" as const }));
+  const all = [0, 1, 2];
+  mesh.swapClient({
+    services: [service({ ports })],
+    clusters: [cluster({ endpoints: all })],
+    endpoints: all.map((at) => endpoint(at, { id: `${at}`, address: "10.0.0.2", port: 9000 + at, mesh: undefined })),
+  });
+  const state = { probed: [] as number[], silentPort: 0, results: [] as ConnectResult[] };
+  const { network } = mesh.client;
+  const dial = network.dial.bind(network);
+  network.dial = (target, handler) => {
+    state.probed.push(target.port);
+    if (target.port !== state.silentPort) return dial(target, handler);
+    return { reset() {} } as ReturnType<typeof dial>;
+  };
+  const checker = new ConnectChecker(mesh.client.plane);
+  const call = (thenMs: number): void => {
+    checker.check({ from: FROM, to: TO, isLocal: true }, (result) => state.results.push(result));
+    mesh.clock.pass(thenMs);
+  };
+  return { server: mesh.server.network, state, call };
+}
+
+test("a refusal by other endpoints does not fail a connect while one endpoint is silent", () => {
+  const { state, call } = threeEndpoints();
+  state.silentPort = 9001;
+  call(6_000);
+  expect(state.results).toEqual(["silent"]);
+});
+
+test("later checks probe only the endpoint that was up, until it is silent or refuses", () => {
+  const { server, state, call } = threeEndpoints();
+  server.listen(9001, (stream) => new TextEnd().attach(stream));
+  call(100);
+  call(100);
+  expect(state.probed).toEqual([9000, 9001, 9002, 9001]);
+  server.listen(9002, (stream) => new TextEnd().attach(stream));
+  state.silentPort = 9001;
+  call(200);
+  state.silentPort = 0;
+  for (const port of [9001, 9002]) server.unlisten(port);
+  call(100);
+  expect(state.results).toEqual(["up", "up", "up", "refused"]);
+});

@@ -31,6 +31,8 @@ import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 const ROUND_MS = 50;
 /** Number of endpoints probed concurrently. */
 const CONCURRENT_PROBES = 3;
+/** Interval between the scans of a destination whose preferred endpoint stays up. */
+const PREFERRED_MS = 1_000;
 
 /** A check waits this long for a name's first resolution, which is less than a SYN's first timeout. */
 const LOOKUP_WAIT_MS = 800;
@@ -52,6 +54,13 @@ interface Queue {
 export class ConnectChecker {
   readonly #proxy: ProxyContext;
   readonly #queues = new Map<string, Queue>();
+  /**
+   * By destination, the endpoint that replied first to a recent scan. It is probed alone, so the
+   * cost of a check does not grow with the service.
+   */
+  readonly #preferred = new Map<string, DialTarget>();
+  #preferredIn: MeshView | undefined;
+  #preferredUntilMs = 0;
 
   constructor(proxy: ProxyContext) {
     this.#proxy = proxy;
@@ -76,7 +85,7 @@ export class ConnectChecker {
     const upTo = queue.first + queue.waiting.length;
     queue.checkedMs = this.#proxy.context.nowMs();
     queue.checkedUpTo = upTo;
-    this.#check(call, (result) => {
+    this.#check(key, call, (result) => {
       if (upTo <= queue.first) return; // a later check has finished first
       const reports = queue.waiting.splice(0, upTo - queue.first);
       queue.first = upTo;
@@ -86,7 +95,36 @@ export class ConnectChecker {
     });
   }
 
-  #check(call: PendingConnect, done: OnConnectResult, waitedMs = 0): void {
+  /** May report twice. The first result counts. */
+  #check(key: string, call: PendingConnect, done: OnConnectResult): void {
+    const { view, context, deps } = this.#proxy;
+    const nowMs = context.nowMs();
+    if (view !== this.#preferredIn || nowMs >= this.#preferredUntilMs) {
+      this.#preferred.clear();
+      this.#preferredIn = view;
+      this.#preferredUntilMs = nowMs + PREFERRED_MS;
+    }
+    const preferred = this.#preferred.get(key);
+    if (preferred === undefined) {
+      this.#scan(key, call, done);
+      return;
+    }
+    let isScanning = false;
+    const scan = (): void => {
+      isScanning = true;
+      this.#preferred.delete(key);
+      this.#scan(key, call, done);
+    };
+    const timer = deps.wheel.after(ROUND_MS, scan);
+    this.#probeOne(preferred, (result) => {
+      timer.cancel();
+      if (result === "up") done(result);
+      else if (!isScanning) scan();
+    });
+  }
+
+  #scan(key: string, call: PendingConnect, done: OnConnectResult, waitedMs = 0): void {
+    const { view } = this.#proxy;
     const isElsewhere = call.isLocal || this.#isOfContainer(call);
     const dials = isElsewhere ? this.#dialsFrom(call) : this.#dialsOfApp(call);
     // No firewall rule can return "unreachable" to a remote client.
@@ -94,7 +132,7 @@ export class ConnectChecker {
       done(result === "unreachable" && !call.isLocal ? "refused" : result);
     if (dials === "unresolved" && waitedMs < LOOKUP_WAIT_MS)
       this.#proxy.deps.wheel.after(LOOKUP_POLL_MS, () =>
-        this.#check(call, done, waitedMs + LOOKUP_POLL_MS),
+        this.#scan(key, call, done, waitedMs + LOOKUP_POLL_MS),
       );
     else if (dials === undefined || dials === "unresolved") report("up");
     else if (dials.length === 0) report("refused");
@@ -103,7 +141,11 @@ export class ConnectChecker {
         dials,
         (dial, done) => this.#probeOne(dial, done),
         this.#proxy.context,
-      ).start(report);
+      ).start((result, listening) => {
+        if (listening !== undefined && dials.length > 1 && view === this.#preferredIn)
+          this.#preferred.set(key, listening);
+        report(result);
+      });
   }
 
   #probeOne(dial: DialTarget, report: OnConnectResult): void {
@@ -242,7 +284,7 @@ class EndpointScan {
   #inFlight = 0;
   #isDone = false;
   /** The result to report if no endpoint is up. */
-  #worst: ConnectResult = "silent";
+  #worst: ConnectResult = "unreachable";
 
   constructor(
     dials: readonly DialTarget[],
@@ -254,13 +296,16 @@ class EndpointScan {
     this.#context = context;
   }
 
-  start(report: OnConnectResult): void {
-    const deadline = this.#context.deadline(() => finish(this.#next < this.#dials.length));
-    const finish = (isUp: boolean): void => {
+  /** `listening` is the endpoint that replied first, if any did. */
+  start(report: (result: ConnectResult, listening?: DialTarget) => void): void {
+    const deadline = this.#context.deadline(() =>
+      finish(this.#next < this.#dials.length ? "up" : "silent"),
+    );
+    const finish = (result: ConnectResult, listening?: DialTarget): void => {
       if (this.#isDone) return;
       this.#isDone = true;
       deadline.cancel();
-      report(isUp ? "up" : this.#worst);
+      report(result, listening);
     };
     deadline.set(this.#context.nowMs() + PROBE_TIMEOUT_MS);
     const more = (): void => {
@@ -271,18 +316,18 @@ class EndpointScan {
         this.#inFlight++;
         this.#probeOne(dial, (result) => {
           this.#inFlight--;
-          if (result === "up") finish(true);
+          if (result === "up") finish("up", dial);
           else this.#recordFailure(result);
           more();
         });
       }
-      if (this.#inFlight === 0) finish(false);
+      if (this.#inFlight === 0) finish(this.#worst);
     };
     more();
   }
 
-  /** A refusal takes precedence over timeouts of other endpoints. */
+  /** A silent endpoint may be up behind an outage, so the client must keep retransmitting. */
   #recordFailure(result: ConnectResult): void {
-    if (result === "refused" || this.#worst === "silent") this.#worst = result;
+    if (result === "silent" || this.#worst === "unreachable") this.#worst = result;
   }
 }

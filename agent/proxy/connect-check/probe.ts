@@ -17,6 +17,7 @@ export const PROBE_TIMEOUT_MS = 5_000;
 
 const RESULT_BY_ERRNO: Readonly<Record<string, ConnectResult>> = {
   ECONNREFUSED: "refused",
+  ENOENT: "refused", // a unix socket
   EHOSTUNREACH: "unreachable",
   ENETUNREACH: "unreachable",
   ETIMEDOUT: "silent",

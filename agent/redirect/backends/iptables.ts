@@ -242,8 +242,6 @@ function verdictText(verdict: Verdict, family: Family): string {
       return `-j REJECT --reject-with ${family === "ip" ? "icmp-host" : "icmp6-addr"}-unreachable`;
     case "hold":
       return `-j NFQUEUE --queue-num ${HOLD_QUEUE} --queue-bypass`;
-    case "note_up":
-      return `-j SET --add-set ${setName("up", family)} dst,dst`;
   }
 }
 
@@ -270,7 +268,6 @@ export const createSets = (plan: RedirectPlan, family: Family): string[] => {
   const inet = family === "ip" ? "inet" : "inet6";
   const endpoints = `create ${setName("endpoints", family)} hash:ip,port family ${inet} maxelem 65536`;
   const dns = `create ${setName("dns", family)} hash:ip,port family ${inet} timeout 1`;
-  const up = `create ${setName("up", family)} hash:ip,port family ${inet} timeout 1`;
   const callers = `create ${setName("clients", family)} hash:ip,port family ${inet} timeout ${CALLERS_SECONDS} maxelem ${CALLERS_MAX}`;
   const memories = dynamicSetsOf(plan).map(
     ({ set, seconds }) =>
@@ -278,7 +275,6 @@ export const createSets = (plan: RedirectPlan, family: Family): string[] => {
   );
   return [
     endpoints,
-    up,
     ...(plan.resolvers.length > 0 ? [dns] : []),
     ...(plan.guard.udpPorts.length > 0 ? [callers] : []),
     ...memories,

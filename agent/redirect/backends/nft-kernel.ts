@@ -140,11 +140,7 @@ function chainDifferences(plan: RedirectPlan, table: TableView): string[] {
 const missingSets = (plan: RedirectPlan, { sets }: TableView): string[] =>
   plan.families.flatMap((family) => {
     const dns = nftSet("dns", family);
-    const up = nftSet("up", family);
-    return [
-      ...(plan.resolvers.length > 0 && !sets.has(dns) ? [`set ${dns} is missing`] : []),
-      ...(sets.has(up) ? [] : [`set ${up} is missing`]),
-    ];
+    return plan.resolvers.length > 0 && !sets.has(dns) ? [`set ${dns} is missing`] : [];
   });
 
 interface ElementChange {

@@ -98,9 +98,8 @@ function hookText({ table, isLate }: Chain, hook: Hook): string {
 function ruleLines(rule: Rule, families: readonly Family[]): string[] {
   const { verdict: to, matches } = rule;
   const isOfFamily =
-    ["tproxy", "keep_source", "keep_destination", "change_port", "remember", "note_up"].includes(
-      to.is,
-    ) || "set" in to;
+    ["tproxy", "keep_source", "keep_destination", "change_port", "remember"].includes(to.is) ||
+    "set" in to;
   const only = familyOf(rule);
   if (only !== undefined && !families.includes(only)) return [];
   const written: readonly Family[] =
@@ -255,8 +254,6 @@ function verdictText(verdict: Exclude<Verdict, { readonly is: "tproxy" }>, famil
       return `meta nfproto ipv${family === "ip" ? 4 : 6} dnat ${family} to ${family} daddr`;
     case "remember":
       return `update @${nftSet("clients", family)} { ${endText(family, verdict.side)} }`;
-    case "note_up":
-      return `add @${nftSet("up", family)} { ${family} daddr . meta l4proto . th dport }`;
     case "learn":
       return `update @${memorySet(verdict.set, family)} { ${networkText(family)} }`;
     case "forget":
@@ -298,8 +295,6 @@ function setText(plan: RedirectPlan, set: SetName, family: Family, leased: Lease
     return `  set ${name} { ${type} flags timeout; timeout 1s;${elementsText([...(leased.get(name) ?? [])])} }`;
   if (set === "clients")
     return `  set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s;${elementsText([...(leased.get(name) ?? [])])} }`;
-  if (set === "up")
-    return `  set ${name} { ${type} size 65536; flags dynamic,timeout; timeout 1s; }`;
   const members = plan.endpoints
     .filter(([address]) => isIpv6Text(address) === (family === "ip6"))
     .map(([address, port, protocol = "tcp"]) => nftElement(address, protocol, port));
@@ -321,7 +316,6 @@ const NOTHING_LEASED: Leased = new Map();
 export function nftText(plan: RedirectPlan, leased = NOTHING_LEASED): string {
   const sets: readonly SetName[] = [
     "endpoints",
-    "up",
     ...(plan.resolvers.length > 0 ? (["dns"] as const) : []),
     ...(plan.guard.udpPorts.length > 0 ? (["clients"] as const) : []),
   ];

@@ -8,7 +8,6 @@
 
 import { BYPASS_MARK, CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
-import { noteUp } from "./nfqueue.ts";
 import { appPorts, dnsPorts, local, rangesOf, tcp, udp } from "./parts.ts";
 import type { Chain, DynamicSetName, Match, PortRange, Rule, Verdict } from "./rules.ts";
 
@@ -54,7 +53,7 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
       name: "containers_in",
       table: "nat",
       entry: undefined,
-      rules: probeRules("tcp", redirect, [noteUp]),
+      rules: probeRules("tcp", redirect),
     },
     {
       name: "containers",
@@ -218,18 +217,14 @@ const planDns = (input: RedirectInput): Chain[] => [
 type ProbeKind = "tcp" | "udp" | "datagrams";
 
 /**
- * Applies `notes` and then `take` to networks whose packets are known to arrive, and to one probe
+ * Applies `take` to networks whose packets are known to arrive, and to one probe
  * packet of each unknown network.
  */
-export function probeRules(of: ProbeKind, take: Verdict, notes: readonly Rule[] = []): Rule[] {
+export function probeRules(of: ProbeKind, take: Verdict): Rule[] {
   const leave = { is: "return" } as const;
   const any = of === "tcp" ? tcp : udp;
   const from = (set: DynamicSetName): Match[] => [any, { is: "from_remembered", set }];
   return [
-    ...notes.map((note) => ({
-      ...note,
-      matches: [...note.matches, { is: "from_remembered", set: `probe_ok_${of}` } as const],
-    })),
     { matches: from(`probe_ok_${of}`), verdict: take, why: "network passed the probe" },
     { matches: from(`probe_ok_${of}`), verdict: leave, why: "" },
     { matches: from(`probed_${of}`), verdict: leave, why: "a firewall drops it" },
@@ -240,7 +235,6 @@ export function probeRules(of: ProbeKind, take: Verdict, notes: readonly Rule[] 
       verdict: { is: "learn", set: `probed_${of}` },
       why: "send one probe",
     },
-    ...notes,
     { matches: [any], verdict: take, why: "" },
   ];
 }

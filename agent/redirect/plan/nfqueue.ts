@@ -1,6 +1,6 @@
 // Queues a connection's SYN until the agent has checked that a server listens at its destination
-// (ADR 50). connect() therefore fails when and how it would without a mesh. A success is cached for
-// one second.
+// (ADR 50). connect() therefore fails when and how it would without a mesh. No result is
+// cached, because a server may stop listening after any connection (ADR 136).
 //   nfqueue_{out,in}    SYNs to the mesh -> nfqueue; containers use nfqueue_containers
 //   nfqueue             -> the agent's queue (agent/os/netlink/nfqueue.ts); without an agent the packet passes
 //   owner, in           a packet marked REFUSED_MARK -> a closed port, for which the kernel sends the reset
@@ -13,11 +13,6 @@ import type { Chain, Match, Rule } from "./rules.ts";
 
 const hold = { is: "call", chain: "nfqueue" } as const;
 const leave = { is: "return" } as const;
-const known: Rule = {
-  matches: [tcp, { is: "in_set", set: "up" }],
-  verdict: leave,
-  why: "recently reachable",
-};
 /**
  * A queued packet keeps its conntrack entry, even if the agent deletes that entry meanwhile. If the
  * entry is older than the redirect, the guard would then reject the packet (guard/apply.ts).
@@ -61,7 +56,6 @@ export function planHolds(
       entry: { hook: "output", matches: [tcp, syn] },
       rules: [
         ...(exempt === undefined ? [] : [exempt]),
-        known,
         retransmitted,
         ...redirected.map((rule) => ({
           ...rule,
@@ -75,7 +69,6 @@ export function planHolds(
       isLate: true,
       entry: { hook: "prerouting", matches: [tcp, { is: "not_in_loopback" }, syn] },
       rules: [
-        known,
         retransmitted,
         ...(hasApps(input)
           ? [...skipPortConflicts(input, "tcp"), { matches: appsOf(input), verdict: hold, why }]
@@ -88,16 +81,6 @@ export function planHolds(
 
 const hasApps = ({ workloads }: RedirectInput): boolean =>
   workloads.some(({ appPorts }) => appPorts.length > 0);
-
-/** Caches the destination as reachable. Used in NAT chains, before their redirect. */
-export const noteUp: Rule = {
-  matches: [tcp, { is: "marked", mark: 0 }],
-  verdict: { is: "note_up" },
-  why: "connect check passed",
-};
-/** The same, for chains that connections to other ports pass too. */
-export const noteApps = (input: RedirectInput): Rule[] =>
-  hasApps(input) ? [{ ...noteUp, matches: [...appsOf(input), { is: "marked", mark: 0 }] }] : [];
 
 /** Rejects with "host unreachable" where the guard cannot. */
 export const unreachable: Rule = {
@@ -115,7 +98,6 @@ const refused: readonly Match[] = [tcp, { is: "marked", mark: REFUSED_MARK }];
 export function withRefused(
   { listenerRange: [, port], containerBridges }: RedirectInput,
   chain: Chain,
-  notes: readonly Rule[] = [],
 ): Chain {
   const redirect = (...more: readonly Match[]): Rule => ({
     matches: [...refused, ...more],
@@ -137,7 +119,7 @@ export function withRefused(
     },
   ];
   const refusals = chain.name === "owner" ? outbound : inbound;
-  return { ...chain, rules: [...refusals, ...notes, ...chain.rules] };
+  return { ...chain, rules: [...refusals, ...chain.rules] };
 }
 
 /** For kernels that do not support the queue rule. */

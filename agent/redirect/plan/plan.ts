@@ -29,7 +29,7 @@ import { type DefaultDeny, defaultDenyOf, planDefaultDeny } from "./default-deny
 import { planDials } from "./dials.ts";
 import { planCallers, planGuard, planRefusals } from "./guard.ts";
 import { type AddressPort, checkInput, ownersOf, type RedirectInput } from "./input.ts";
-import { noteApps, noteUp, planHolds, withRefused } from "./nfqueue.ts";
+import { planHolds, withRefused } from "./nfqueue.ts";
 import {
   appPorts,
   closedPorts,
@@ -130,9 +130,9 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       ...planPublished(input),
       ...planHolds(withoutOpenPorts, planOut(withoutOpenPorts, withDns), holdContainers(input)),
       planOut(input, withDns),
-      withRefused(input, planOwner(input), [noteUp]),
+      withRefused(input, planOwner(input)),
       ...planContainers(input, withDns),
-      before(probeRefusals(input), withRefused(input, planIn(input), noteApps(input))),
+      before(probeRefusals(input), withRefused(input, planIn(input))),
       ...(withDns ? [planDns(input)] : []),
       ...(withUdp || input.capturesVipDatagrams === true
         ? planUdp(input, { withDns, withUdp })

@@ -11,9 +11,8 @@ export type PortRange = readonly [first: number, last: number];
  *   endpoints  the mesh endpoints
  *   dns        the resolvers; entries expire unless the agent renews them
  *   callers    clients on whose behalf the agent recently sent datagrams to apps; filled by the rules
- *   up         destinations that had a listener within the last second; filled by the rules
  */
-export type SetName = "endpoints" | "dns" | "clients" | "up";
+export type SetName = "endpoints" | "dns" | "clients";
 
 /**
  * Kernel sets of source networks (/24 for IPv4, /64 for IPv6), filled by the rules. They record
@@ -123,11 +122,7 @@ export type Verdict =
   | { readonly is: "reset" }
   | { readonly is: "unreachable" }
   /** Queues the packet for the agent's verdict, if an agent is running. */
-  | { readonly is: "hold" }
-  /**
-   * Adds the destination to the set `up` for one second. Evaluation continues with the next rule.
-   */
-  | { readonly is: "note_up" };
+  | { readonly is: "hold" };
 
 export interface Rule {
   readonly matches: readonly Match[];

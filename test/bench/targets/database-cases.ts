@@ -84,6 +84,23 @@ export async function redisCase(
   return compare(`Redis, ${nameOf(load)}`, series, { measure: CPU, ...target });
 }
 
+/**
+ * One client opens a connection for each request, so no two connect checks are shared. The time
+ * includes connect(), which redis-benchmark's own latencies omit.
+ */
+export async function connectCase(lab: Lab, pace: Pace): Promise<Row[]> {
+  const contenders = await contendersOf(lab, REDIS, { ...pace, isBrief: true });
+  const env = await unpacked(lab, "redis");
+  for (const { host = "a" } of contenders)
+    runToEnd(host, ["sysctl", "-w", "net.ipv4.tcp_tw_reuse=1"], { core: LOAD_CORE });
+  const load = { connections: 1, isReconnecting: true };
+  const turn = counted(200, (who, count) => {
+    const [figures, micros] = costOf(who, load, count, (n) => redisGets(env, who, load, n));
+    return { [CPU]: micros, "mean ms": 1_000 / figures[RATE] };
+  });
+  return compare("Redis, one connection after the other", await alternate(contenders, pace, turn));
+}
+
 /** Runs pgbench's select-only script. */
 export async function postgresCase(lab: Lab, pace: Pace, load: Load): Promise<Row[]> {
   const contenders = await contendersOf(lab, POSTGRES, pace);

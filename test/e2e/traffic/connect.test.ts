@@ -99,7 +99,6 @@ describe.skipIf(!can)("connect()", () => {
     await startApp();
     expect(await dialAll()).toEqual(all("hello"));
     expect(mesh.log("shop").match(/connected/g)?.length).toBe(CALLERS.length);
-    await Bun.sleep(1_100);
     await stopApp();
     expect(await dialAll()).toEqual(all("Connection refused"));
   });
@@ -153,6 +152,27 @@ describe.skipIf(!can)("connect()", () => {
       30_000,
     );
     expect(outcomes).toBe("hello");
+  });
+  test("waits through an outage of 12 s, and then succeeds", async () => {
+    await startApp();
+    expect((await dial("a", "shop", 80))[0]).toBe("hello");
+    // ARP still passes, as with an outage behind a router.
+    const outage = `table inet outage {
+      set hosts { type ipv4_addr; flags timeout; elements = { ${ADDRESS.a} timeout 12s }; }
+      chain first { type filter hook prerouting priority -400; iif eth0 ip saddr @hosts drop; }
+    }`;
+    const dropped = await mesh.hosts.run("b", ["sh", "-c", "cat | nft -f -"], {
+      uid: 0,
+      input: outage,
+    });
+    expect(dropped.stderr).toBe("");
+    const calls = [0, 1, 3, 6, 11].map(async (seconds) => {
+      const script = `sleep ${seconds}; cat </dev/tcp/shop/80`;
+      const ran = await mesh.hosts.run("a", ["bash", "-c", script], { uid: UID.outside }, 90_000);
+      return ran.stdout.trim() + ran.stderr;
+    });
+    expect(await Promise.all(calls)).toEqual(calls.map(() => "hello"));
+    await stopApp();
   });
   test('fails with "No route to host" when the server\'s host is down', async () => {
     const asRoot = { uid: 0, capabilities: ["net_admin"] };
