@@ -11,10 +11,11 @@ import type {
 } from "../base/net/net.ts";
 import { err, type Result } from "../base/result.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
-import { connectTcp, connectUnix } from "./loop/socket.ts";
-import { isAccepting } from "./netlink/socket-owner.ts";
+import { connectUnix } from "./loop/socket.ts";
+import { acceptQueueAt } from "./netlink/socket-owner.ts";
 import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "./sys/marks.ts";
 import { probeUnix, resetIfConnected } from "./tcp/local-probe.ts";
+import { connectFrom } from "./tcp/privileged-port.ts";
 import { OwnSources } from "./tcp/source-address.ts";
 import { SCRATCH_END, TcpStream } from "./tcp/tcp.ts";
 import type { AppDials } from "./tcp/transparent-dial.ts";
@@ -70,8 +71,10 @@ export class OsNetwork implements Network {
     if (address.startsWith(UNIX))
       return this.#settled(target, handler, probeUnix(loop, address.slice(UNIX.length)));
     // The listener of a published port may be a proxy, which outlives the container's server.
-    if (from !== undefined && !isPublished && isAccepting(loop, target))
-      return this.#settled(target, handler);
+    const queue = from === undefined || isPublished ? undefined : acceptQueueAt(loop, target);
+    // The kernel ignores a SYN while the queue is full.
+    if (queue !== undefined)
+      return this.#settled(target, handler, queue === "full" ? "ETIMEDOUT" : undefined);
     const fd = this.#connect(target);
     if (fd.ok && resetIfConnected(loop, fd.value)) return this.#settled(target, handler);
     return this.#streamOf(fd, target, handler);
@@ -105,17 +108,15 @@ export class OsNetwork implements Network {
   }
 
   #connect(target: PlainTarget): Result<number, string> {
-    const { address, port, source, from, fromPort = 0, isPublished } = target;
+    const { address, from, fromPort = 0, isPublished, isPrivileged } = target;
     if (address.startsWith(UNIX)) return connectUnix(this.#loop, address.slice(UNIX.length));
-    if (from === undefined)
-      return connectTcp(this.#loop, address, port, this.#sources.find(source, address), target);
+    if (from === undefined) return connectFrom(this.#loop, target, this.#sources.of(target));
     const mark = target.isNeighbour ? NEIGHBOUR_MARK : isPublished ? PUBLISHED_MARK : APP_MARK;
     const seen = this.#apps.from(from, fromPort, address, mark);
     if (seen === undefined) return err("EADDRNOTAVAIL");
-    const fd = connectTcp(this.#loop, address, port, seen, target);
-    // The kernel still has the previous connection from that port.
-    const isPortInUse = !fd.ok && (seen.port ?? 0) > 0 && /^EADDR/.test(fd.error);
-    return isPortInUse ? connectTcp(this.#loop, address, port, { ...seen, port: 0 }, target) : fd;
+    // The reserved address stands for all clients, so it carries no privilege of one.
+    const keepsPrivilege = isPrivileged === true && seen.address === from;
+    return connectFrom(this.#loop, target, keepsPrivilege ? { ...seen, isPrivileged } : seen);
   }
 }
 

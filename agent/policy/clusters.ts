@@ -122,6 +122,8 @@ export type HashBy =
 export interface ClusterLimits {
   readonly maxConnections: number;
   readonly connectTimeoutMs: number;
+  /** Set if a DestinationRule has chosen it. No request then waits longer for an outage to end. */
+  readonly isConnectTimeoutSet?: true | undefined;
   readonly maxPendingRequests: number;
   readonly maxRequests: number;
   readonly maxRequestsPerConnection: number;

@@ -165,6 +165,9 @@ export class RedirectReconciler {
   get refused(): number {
     return this.#driftDetector.refused;
   }
+  get guard(): RedirectPlan["guard"] | undefined {
+    return this.#applied?.rules.guard;
+  }
   get plan(): RedirectPlan | undefined {
     return this.#applied?.whole();
   }

@@ -147,7 +147,8 @@ const OPTION_HELP: Readonly<Record<string, OptionHelp>> = {
   },
   "http-header-seconds": {
     value: "<n>",
-    prose: "timeout for receiving a request's headers (default: 10)",
+    prose:
+      "timeout for receiving a request's headers; 0 means 10 for a gateway's external clients, and otherwise 960 (default: 0)",
   },
   "http-body-seconds": {
     value: "<n>",
@@ -349,7 +350,7 @@ function httpOptions(one: (name: string) => string | undefined): AgentOptions["h
     number(name, one(name) ?? `${usual}`, min, max);
   return {
     headersMax: within("http-headers-max", 100, 10, 1_000),
-    headerTimeoutMs: 1_000 * within("http-header-seconds", 10, 1, 3_600),
+    headerTimeoutMs: 1_000 * within("http-header-seconds", 0, 0, 3_600),
     bodyTimeoutMs: 1_000 * within("http-body-seconds", 0, 0, 86_400),
     streamIdleTimeoutMs: 1_000 * within("stream-idle-seconds", 0, 0, 604_800),
     tcpIdleTimeoutMs: 1_000 * within("tcp-idle-seconds", 0, 0, 604_800),

@@ -32,7 +32,7 @@ test("an option file sets the same options as the command line, and the command 
 test("HTTP limits have defaults and bounds", () => {
   expect(parseAgentOptions([]).http).toEqual({
     headersMax: 100,
-    headerTimeoutMs: 10_000,
+    headerTimeoutMs: 0,
     bodyTimeoutMs: 0,
     streamIdleTimeoutMs: 0,
     tcpIdleTimeoutMs: 0,
@@ -57,7 +57,7 @@ test("HTTP limits have defaults and bounds", () => {
     tcpIdleTimeoutMs: 3_600_000,
   });
   expect(() => parseAgentOptions(["--http-headers-max", "1001"])).toThrow("from 10 to 1000");
-  expect(() => parseAgentOptions(["--http-header-seconds", "0"])).toThrow("from 1 to 3600");
+  expect(() => parseAgentOptions(["--http-header-seconds", "3601"])).toThrow("from 0 to 3600");
 });
 
 const REFUSED: readonly [name: string, text: string, says: string][] = [

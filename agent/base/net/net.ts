@@ -49,6 +49,11 @@ export interface Stream {
    * the arena: an event's bytes or Network.scratch.
    */
   write(bytes: Uint8Array, start: number, end: number): number;
+  /**
+   * Makes one byte urgent (MSG_OOB): the one that write() accepts after `afterBytes` others. As in
+   * TCP, a later mark replaces a pending one. Absent on transports without urgent data.
+   */
+  markUrgent?(afterBytes: number): void;
   /** Stops onData and onEnd until resume(). Events stop at once, also for bytes already read. */
   pause(): void;
   /** onData never runs inside this call. */
@@ -90,6 +95,8 @@ export interface Stream {
    * That agent may then try another endpoint (ADR 99).
    */
   resetUnprocessed?(): void;
+  /** On a MuxStream: see MeshTarget. */
+  readonly isOnlyEndpoint?: boolean;
   /** On an accepted MuxStream: reports the same for the current request, before its error response. */
   markUnprocessed?(): void;
   /** On a dialled MuxStream: the peer has made one of these two reports. */
@@ -171,6 +178,11 @@ export interface StreamHandler {
    */
   onOpen(stream: Stream): void;
   onData(stream: Stream, bytes: Uint8Array, start: number, end: number): void;
+  /**
+   * The byte that onData() delivers after `afterBytes` others is urgent. Also called while paused.
+   * Without this method, a socket discards that byte, as it does for an app that ignores MSG_OOB.
+   */
+  onUrgent?(stream: Stream, afterBytes: number): void;
   /** write() may accept more bytes. May be spurious. */
   onWritable(stream: Stream): void;
   /**
@@ -257,6 +269,11 @@ export interface KeepaliveTimes {
   readonly probes?: number;
 }
 
+/** Binding a port up to this one needs CAP_NET_BIND_SERVICE (ip(7)). */
+export const PRIVILEGED_PORT_MAX = 1_023;
+
+export const isPrivilegedPort = (port: number): boolean => port > 0 && port <= PRIVILEGED_PORT_MAX;
+
 export interface PlainTarget {
   readonly is: "plain";
   readonly address: string;
@@ -270,6 +287,8 @@ export interface PlainTarget {
    * host cannot spare a port for each client.
    */
   readonly fromPort?: number | undefined;
+  /** The client used a privileged source port, so this connection needs one too. */
+  readonly isPrivileged?: boolean;
   /** The port may be a container's published port. */
   readonly isPublished?: true | undefined;
   /** The client may be a container on the same bridge. */
@@ -312,6 +331,8 @@ export interface MeshTarget {
   readonly port: number;
   /** As PlainTarget.source. */
   readonly source?: string | undefined;
+  /** As PlainTarget.isPrivileged. The peer sees it in the source port of the session. */
+  readonly isPrivileged?: boolean;
   /** SPIFFE ID of the certificate to present. This agent must hold it. */
   readonly as: string;
   /** Empty: no SNI is sent. */
@@ -329,6 +350,8 @@ export interface MeshTarget {
    * directly.
    */
   readonly crossNetwork?: CrossNetworkHost | undefined;
+  /** The client cannot fail over, so the peer keeps waiting for an app that is slow to accept. */
+  readonly isOnlyEndpoint?: boolean;
   /** The id of a bulk transfer that shares its connection with no other stream. */
   readonly dedicatedTo?: string | undefined;
 }

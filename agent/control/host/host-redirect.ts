@@ -11,6 +11,7 @@ import { KernelRules } from "../../os/netlink/kernel-rules.ts";
 import { NetfilterStandby } from "../../os/netlink/netfilter-timer.ts";
 import { hostRunner, loggedRunner } from "../../os/process/exec.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
+import { ConntrackRefresh } from "../../redirect/conntrack-refresh.ts";
 import { DnsLease } from "../../redirect/dns-lease.ts";
 import { RedirectReconciler, type RedirectReconcilerDeps } from "../../redirect/reconciler.ts";
 import { type RedirectSettings, WITHHELD } from "../../redirect/redirect-input.ts";
@@ -52,6 +53,7 @@ export class HostRedirect {
   readonly #reconciler: RedirectReconciler;
   readonly #kernel = new KernelRules();
   readonly #resolved = new ResolvedCache(hostRunner());
+  readonly #conntrackRefresh: ConntrackRefresh;
   #lease: DnsLease | undefined;
   /** True once the DNS lease has started, or none is needed. */
   #isCapturing = false;
@@ -69,6 +71,10 @@ export class HostRedirect {
     this.#isSupervised = isSupervised;
     this.#resolvers = facts.resolvers;
     this.#deps = deps;
+    this.#conntrackRefresh = new ConntrackRefresh({
+      timers: deps.timers,
+      guard: () => this.#reconciler.guard,
+    });
     this.#reconciler = new RedirectReconciler(
       {
         ...facts,
@@ -173,6 +179,7 @@ export class HostRedirect {
     this.#closed = undefined;
     if (this.#lease === undefined) await this.#takeOverLease();
     const applied = await this.#reconciler.apply(snapshot);
+    this.#conntrackRefresh.start();
     if (applied.ok) {
       if (this.#isCapturing) this.#lease?.renewNow();
       this.#startLease();
@@ -227,6 +234,7 @@ export class HostRedirect {
    */
   stop(): void {
     this.pause();
+    this.#conntrackRefresh.stop();
     if (this.#isSupervised) this.#lease?.shorten();
     else this.#lease?.stop();
   }
@@ -246,6 +254,7 @@ export class HostRedirect {
   /** Leaves the rules and the DNS lease to the successor. */
   handOver(): void {
     this.#reconciler.stop();
+    this.#conntrackRefresh.stop();
     this.#lease?.release();
   }
 }

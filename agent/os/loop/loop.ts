@@ -15,6 +15,7 @@ import {
   EPOLLET,
   EPOLLIN,
   EPOLLOUT,
+  EPOLLPRI,
   EPOLLRDHUP,
   type Libc,
   openLibc,
@@ -244,7 +245,7 @@ export class Loop implements Clock {
   }
 
   watch(fd: number, watcher: Watcher, how: "edge" | "level" = "edge"): boolean {
-    const events = how === "edge" ? EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLET : EPOLLIN;
+    const events = how === "edge" ? EPOLLIN | EPOLLPRI | EPOLLOUT | EPOLLRDHUP | EPOLLET : EPOLLIN;
     this.#watchers[fd] = watcher;
     const generation = (this.#lastGeneration % GENERATIONS) + 1;
     this.#lastGeneration = generation;

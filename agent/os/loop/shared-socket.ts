@@ -14,6 +14,7 @@ export interface Scratch {
 const open = () =>
   openLibrary("libc.so.6", {
     ioctl: "i32 i32 word at",
+    poll: "i32 at word i32",
     socketpair: "i32 i32 i32 i32 at",
     memfd_create: "i32 at u32",
   });
@@ -65,7 +66,7 @@ const TRIES_MAX = 100;
 export function readCounters(scratch: Scratch, fd: number): SocketCounters | undefined {
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     const before = readInfo(scratch, fd);
-    const [unread, unacked] = [queued(scratch, fd, SIOCINQ), queued(scratch, fd, SIOCOUTQ)];
+    const [unread, unacked] = [readIoctl(scratch, fd, SIOCINQ), readIoctl(scratch, fd, SIOCOUTQ)];
     const info = readInfo(scratch, fd);
     if (info === undefined || unread < 0 || unacked < 0) return undefined;
     // A packet may arrive between the calls.
@@ -110,9 +111,15 @@ function readInfo(scratch: Scratch, fd: number) {
 }
 
 /** Bytes written but not yet acknowledged, whether sent or not. Returns -1 if the ioctl fails. */
-export const unackedBytes = (scratch: Scratch, fd: number): number => queued(scratch, fd, SIOCOUTQ);
+export const unackedBytes = (scratch: Scratch, fd: number): number =>
+  readIoctl(scratch, fd, SIOCOUTQ);
 
-function queued({ arena, at }: Scratch, fd: number, request: number): number {
+/** Bytes received but not yet read. Returns -1 if the ioctl fails. */
+export const unreadBytes = (scratch: Scratch, fd: number): number =>
+  readIoctl(scratch, fd, SIOCINQ);
+
+/** Returns the integer that the ioctl reports, or -1 if it fails. */
+export function readIoctl({ arena, at }: Scratch, fd: number, request: number): number {
   const got = moreLibc().ioctl(fd, request, arena.base + at + VALUE_AT);
   return got === 0 ? (arena.words[(at + VALUE_AT) >> 2] as number) : -1;
 }

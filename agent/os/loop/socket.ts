@@ -16,9 +16,11 @@ import {
   SO_KEEPALIVE,
   SO_LINGER,
   SO_MARK,
+  SO_OOBINLINE,
   SO_ORIGINAL_DST,
   SO_REUSEADDR,
   SO_REUSEPORT,
+  SO_SNDBUFFORCE,
   SOCK_DGRAM,
   SOCK_FLAGS,
   SOCK_STREAM,
@@ -30,8 +32,10 @@ import {
   TCP_KEEPIDLE,
   TCP_KEEPINTVL,
   TCP_NODELAY,
+  TCP_NOTSENT_LOWAT,
   TCP_QUICKACK,
 } from "../sys/libc.ts";
+import { APP_MARK, PROBE_BIT } from "../sys/marks.ts";
 import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "./address.ts";
 import { ARGUMENTS_AT, type Loop } from "./loop.ts";
 
@@ -57,6 +61,11 @@ export const setTransparent = (loop: Loop, fd: number, isIpv6: boolean): boolean
   setOption(loop, fd, isIpv6 ? SOL_IPV6 : SOL_IP, isIpv6 ? IPV6_TRANSPARENT : IP_TRANSPARENT, 1) ===
   0;
 
+/** See agent/os/tcp/urgent-data.ts. Accepted sockets inherit it. */
+export function setUrgentInline(loop: Loop, fd: number): void {
+  setOption(loop, fd, SOL_SOCKET, SO_OOBINLINE, 1);
+}
+
 export function setNoDelay(loop: Loop, fd: number): void {
   setOption(loop, fd, SOL_TCP, TCP_NODELAY, 1);
 }
@@ -80,6 +89,12 @@ export function setLiveness(loop: Loop, fd: number): void {
 export function setTolerantLiveness(loop: Loop, fd: number): void {
   // Connections that were opened together probe at different times.
   setProbes(loop, fd, { idleSeconds: 10 + (fd % 10), intervalSeconds: 2, probes: 10 });
+}
+
+/** Makes a blocked socket writable. Needs CAP_NET_ADMIN. */
+export function liftSendLimit(loop: Loop, fd: number): void {
+  setOption(loop, fd, SOL_TCP, TCP_NOTSENT_LOWAT, 1 << 29);
+  setOption(loop, fd, SOL_SOCKET, SO_SNDBUFFORCE, 1 << 29);
 }
 
 /** close() will send RST. */
@@ -140,6 +155,8 @@ export interface DialFrom {
   readonly address: string;
   /** 0 and undefined: any. */
   readonly port?: number;
+  /** See connectFrom(). */
+  readonly isPrivileged?: boolean;
   /**
    * The address is not this host's. Packets go only over loopback, and replies must be routed back
    * to this socket.
@@ -170,15 +187,14 @@ export function connectTcp(
   const fd = libc.socket(family, SOCK_STREAM | SOCK_FLAGS, 0);
   if (fd < 0) return err(errnoName(loop.errno()));
   setNoDelay(loop, fd);
-  // For a probe, TCP_QUICKACK below delays the handshake's last ACK by up to 200 ms. The reset
-  // comes first, so the app never sees the connection.
+  setUrgentInline(loop, fd);
   if (keepalive !== undefined) setProbes(loop, fd, keepalive);
-  if (isProbe) setOption(loop, fd, SOL_TCP, TCP_QUICKACK, 0);
   if (from !== undefined) {
     bindLate(loop, fd, family === AF_INET6, from);
     const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, from.address, from.port ?? 0);
     if (libc.bind(fd, loop.at(SOCKADDR_AT), length) !== 0) return closeWithErrno(loop, fd);
   }
+  if (isProbe) withholdAck(loop, fd, from?.mark);
   const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, address, port);
   if (length === 0) {
     libc.close(fd);
@@ -187,6 +203,16 @@ export function connectTcp(
   if (libc.connect(fd, loop.at(SOCKADDR_AT), length) === 0 || loop.errno() === EINPROGRESS)
     return ok(fd);
   return closeWithErrno(loop, fd);
+}
+
+/**
+ * Keeps a probe out of the server's accept queue. The kernel delays the handshake's last ACK by up
+ * to 200 ms, and the rules drop it if the thread has not sent its reset by then.
+ */
+function withholdAck(loop: Loop, fd: number, mark = 0): void {
+  setOption(loop, fd, SOL_TCP, TCP_QUICKACK, 0);
+  // A routing rule needs exactly APP_MARK. Such apps are normally found in the socket table.
+  if (mark !== APP_MARK) setOption(loop, fd, SOL_SOCKET, SO_MARK, mark | PROBE_BIT);
 }
 
 /**

@@ -4,6 +4,7 @@
 //   lookup           tells whether a connection has an entry, and whether its destination is translated
 //   listDirect       lists the open connections whose destination is not translated
 //   originalPort     finds the source port of a connection before the redirect changed it
+//   refresh          postpones the expiry of an entry
 //   delete           removes a finished connection, so that its port can be reused
 //   deleteUnreplied  removes connections without a reply, so that their next packet is evaluated as a first one
 import { Serial } from "../../base/serial.ts";
@@ -180,6 +181,16 @@ export class ConntrackSocket {
     return high === undefined || low === undefined ? undefined : (high << 8) | low;
   }
 
+  /** Sets the time left for an entry, until its next packet. Does nothing if there is no entry. */
+  refresh({ at, from }: { readonly at: End; readonly from: End }, seconds: number): void {
+    const attributes: Attribute[] = [
+      [TUPLE_REPLY, tupleOf(at, from)],
+      [TIMEOUT, word(seconds)],
+    ];
+    this.#send(NEW_CONNECTION, ACKNOWLEDGED, familyOf(at), attributes.flatMap(encode));
+    this.#outcome();
+  }
+
   /**
    * Deletes an entry. `at` is the redirect target, and `from` is the other end as the target sees
    * it.
@@ -315,7 +326,11 @@ function readDirect(entry: Uint8Array, wanted: number): DirectEntry | undefined 
   return from && to && { from, to, attributes };
 }
 
-function readEnd(address: Uint8Array | undefined, port: Uint8Array | undefined): End | undefined {
+/** Decodes an address of 4 or 16 bytes, and a port in network byte order. */
+export function readEnd(
+  address: Uint8Array | undefined,
+  port: Uint8Array | undefined,
+): End | undefined {
   if (address === undefined) return undefined;
   const [high = 0, low = 0] = port ?? [];
   const sockaddr = new Uint8Array(SOCKADDR_BYTES);

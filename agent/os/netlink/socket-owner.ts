@@ -69,13 +69,13 @@ export function isConnected(
 }
 
 /**
- * Whether a TCP listener would accept a connection to this local address now. False if its accept
- * queue is full, or if it is bound to a device. Costs four system calls.
+ * The state of the accept queue of the TCP listener at this local address. Undefined if there is no
+ * listener, or if it is bound to a device. Costs four system calls.
  */
-export function isAccepting(loop: Loop, to: OriginalDestination): boolean {
-  if (!query(loop, IPPROTO_TCP, to, { address: to.address, port: 0 })) return false;
+export function acceptQueueAt(loop: Loop, to: OriginalDestination): "free" | "full" | undefined {
+  if (!query(loop, IPPROTO_TCP, to, { address: to.address, port: 0 })) return undefined;
   const at = (RESPONSE_AT + QUEUES_AT) >> 2;
-  return (loop.arena.words[at] as number) <= (loop.arena.words[at + 1] as number);
+  return (loop.arena.words[at] as number) > (loop.arena.words[at + 1] as number) ? "full" : "free";
 }
 
 /**

@@ -36,6 +36,9 @@ export const NEIGHBOUR_MARK = 0x1_4950;
 
 export const PUBLISHED_MASK = 0xffff;
 
+/** A bit in the mark of a connect check's probe, whose handshake the rules keep from completing. */
+export const PROBE_BIT = 0x2000_0000;
+
 /**
  * Conntrack zone of the agent's traffic to apps, because the client may use the same ports towards
  * the redirect.

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { Loop } from "../loop/loop.ts";
 import { accept, connectTcp, listenTcp, localEnd } from "../loop/socket.ts";
-import { isAccepting } from "../netlink/socket-owner.ts";
+import { acceptQueueAt } from "../netlink/socket-owner.ts";
 import { listenLocally } from "./listening-socket.ts";
 import { probeUnix } from "./local-probe.ts";
 
@@ -28,11 +28,11 @@ test("a TCP listener counts as accepting on its own address, until its queue is 
   loop.libc.listen(listener.value, 0);
   const at = localEnd(loop, listener.value);
   const found = [at.address, "127.0.0.2", "::1"].map((address) =>
-    isAccepting(loop, { ...at, address }),
+    acceptQueueAt(loop, { ...at, address }),
   );
-  expect(found).toEqual([true, false, false]);
+  expect(found).toEqual(["free", undefined, undefined]);
   const client = connectTcp(loop, at.address, at.port, undefined);
   if (!client.ok) throw new Error(client.error);
-  while (isAccepting(loop, at)) await new Promise((resolve) => setImmediate(resolve));
+  while (acceptQueueAt(loop, at) !== "full") await new Promise((resolve) => setImmediate(resolve));
   for (const { value } of [client, listener]) loop.libc.close(value);
 });

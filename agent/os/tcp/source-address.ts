@@ -1,6 +1,7 @@
 // Chooses the source address of a connection. A program may have bound another address than the kernel would choose, and the server
 // must see that address.
 import { isIpv6Text, isLoopback } from "../../base/net/ip-text.ts";
+import type { PlainTarget } from "../../base/net/net.ts";
 import type { Loop } from "../loop/loop.ts";
 import { type DialFrom, sourceTo } from "../loop/socket.ts";
 import { isLocalAddress } from "../netlink/route.ts";
@@ -24,6 +25,20 @@ export class OwnSources {
    */
   find(from: string | undefined, to: string): DialFrom | undefined {
     return from !== undefined && this.#mustBind(from, to) ? { address: from } : undefined;
+  }
+
+  /** Like find(), and also binds for a privileged source port. */
+  of({
+    source,
+    address,
+    isPrivileged,
+  }: Pick<PlainTarget, "source" | "address" | "isPrivileged">): DialFrom | undefined {
+    const from = this.find(source, address);
+    if (isPrivileged !== true || source === undefined) return from;
+    // To an app on this host, a container would appear as the host's root. Other hosts see it that
+    // way without the mesh too, because masquerading keeps a port privileged.
+    if (!isLocalAddress(this.#loop, source) && isLocalAddress(this.#loop, address)) return from;
+    return { address: from?.address ?? (isIpv6Text(address) ? "::" : "0.0.0.0"), isPrivileged };
   }
 
   #mustBind(from: string, to: string): boolean {

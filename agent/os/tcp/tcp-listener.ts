@@ -13,6 +13,7 @@ import {
   originalDestination,
   setNoDelay,
   setTransparent,
+  setUrgentInline,
 } from "../loop/socket.ts";
 import { errnoName } from "../sys/libc.ts";
 import { endListener } from "./listening-socket.ts";
@@ -48,6 +49,7 @@ export class TcpListener implements Watcher {
     this.#port = port;
     if (port !== undefined) setTransparent(loop, fd, false);
     setNoDelay(loop, fd); // accepted sockets inherit it
+    setUrgentInline(loop, fd);
     loop.watch(fd, this, "level");
   }
 

@@ -28,8 +28,9 @@ import {
   resetShared,
   setResetByDefault,
   unackedBytes,
+  unreadBytes,
 } from "../loop/shared-socket.ts";
-import { localEndText, setResetOnClose, takeError } from "../loop/socket.ts";
+import { liftSendLimit, localEndText, setResetOnClose, takeError } from "../loop/socket.ts";
 import { NOT_RUN } from "../loop/uring.ts";
 import {
   EAGAIN,
@@ -37,11 +38,14 @@ import {
   EPOLLHUP,
   EPOLLIN,
   EPOLLOUT,
+  EPOLLPRI,
   EPOLLRDHUP,
   errnoName,
   MSG_NOSIGNAL,
+  MSG_OOB,
   SHUT_WR,
 } from "../sys/libc.ts";
+import { nextInput } from "./urgent-data.ts";
 
 /**
  * Read size. It bounds the bytes buffered per connection when the other side is slow. With the
@@ -77,6 +81,10 @@ interface RareState {
   sendError: number;
   /** endWrite() was called. FIN follows once everything is sent. */
   isEnding: boolean;
+  /** The peer has sent urgent data, so a short read no longer shows an empty queue. */
+  hasReceivedUrgent: boolean;
+  /** The number of bytes to write before an urgent one. */
+  bytesBeforeUrgent: number | undefined;
   /**
    * `guarded`: the kernel resets the socket unless we close it normally. `shared`: another process
    * may also hold a copy.
@@ -163,12 +171,17 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       this.#becomeWritable();
       if (this.#isOver) return;
     }
+    this.#onInput(events);
+  }
+
+  #onInput(events: number): void {
     if ((events & (EPOLLRDHUP | EPOLLHUP | EPOLLERR)) !== 0 && this.#peerEnd === "none") {
       this.#peerEnd = "announced";
     }
     if ((events & EPOLLERR) !== 0) this.#hasError = true;
     if ((events & (EPOLLIN | EPOLLRDHUP | EPOLLHUP | EPOLLERR)) !== 0) this.#isReadable = true;
-    if (this.#isReadable && this.#reading !== "paused") this.#read();
+    if ((events & EPOLLPRI) !== 0) this.#rareState.hasReceivedUrgent = true;
+    if (this.#isReadable && this.#reading !== "paused") this.#read((events & EPOLLIN) !== 0);
   }
 
   receiverFor(events: number): Receiver | undefined {
@@ -196,7 +209,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   /** Returns whether the stream is now open. */
   #finishConnect(events: number): boolean {
     if ((events & (EPOLLOUT | EPOLLERR | EPOLLHUP)) === 0) return false;
-    const isSound = (events & (EPOLLERR | EPOLLHUP)) === 0;
+    // The server may have responded and reset already.
+    const isSound =
+      (events & (EPOLLERR | EPOLLHUP)) === 0 || unreadBytes(this.#loop.scratch, this.fd) > 0;
     const failure = isSound ? undefined : takeError(this.#loop, this.fd);
     if (failure !== undefined) {
       this.#end({ is: "connect_failed", code: failure });
@@ -218,12 +233,40 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   // ---- reading
 
-  #read(): void {
+  /** `isAnnounced`: an event has just reported input. */
+  #read(isAnnounced = false): void {
     this.#deliverBuffered();
     for (let reads = 0; reads < READS_MAX; reads++) {
-      if (this.#reading === "paused" || this.#isOver || !this.#readOnce()) return;
+      if (this.#reading === "paused" || this.#isOver) return;
+      const isOrdinary = this.#isNextOrdinary(isAnnounced && reads === 0);
+      if (!(isOrdinary ? this.#readOnce() : this.#pollAndRead())) return;
     }
     this.#queue();
+  }
+
+  /** An event reports all urgent data before it, and none can follow the peer's FIN. */
+  #isNextOrdinary(isAnnounced: boolean): boolean {
+    if (this.#rare?.hasReceivedUrgent === true) return false;
+    return isAnnounced || this.#peerEnd !== "none";
+  }
+
+  /** Like #readOnce(), if the next byte may be urgent. */
+  #pollAndRead(): boolean {
+    const { libc, arena, scratch } = this.#loop;
+    const next = nextInput(scratch, this.fd);
+    if (next === "nothing") {
+      this.#onEmptyRead(EAGAIN);
+      return false;
+    }
+    if (next === "urgent") {
+      if (this.handler.onUrgent === undefined) {
+        libc.recv(this.fd, arena.base + RECEIVE_AT, 1, 0);
+        return true;
+      }
+      this.handler.onUrgent(this, 0);
+      if (this.#reading === "paused" || this.#isOver) return false;
+    }
+    return this.#readOnce();
   }
 
   /** Returns whether there may be more to read. */
@@ -239,7 +282,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     // that came with the data, and a failed write to report after all reads. The flag is set before
     // delivery, because the handler may read it.
     const isMore = count === READ_BYTES || this.#peerEnd !== "none" || this.#writing === "failed";
-    this.#isReadable &&= isMore;
+    this.#isReadable &&= isMore || this.#rare?.hasReceivedUrgent === true;
     this.#deliver(RECEIVE_AT, count);
     return this.#isReadable;
   }
@@ -300,7 +343,32 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   // ---- writing
 
+  markUrgent(afterBytes: number): void {
+    // Not every kernel has urgent data for unix sockets.
+    if (!this.peerAddress.startsWith("unix:")) this.#rareState.bytesBeforeUrgent = afterBytes;
+  }
+
   write(bytes: Uint8Array, start: number, end: number): number {
+    const rare = this.#rare;
+    const before = rare?.bytesBeforeUrgent;
+    if (rare === undefined || before === undefined) return this.#write(bytes, start, end);
+    const count = before === 0 ? 0 : this.#write(bytes, start, Math.min(end, start + before));
+    rare.bytesBeforeUrgent = before - count;
+    const at = start + count;
+    if (count < before || at === end || !this.#sendUrgent(bytes[at] as number)) return count;
+    rare.bytesBeforeUrgent = undefined;
+    return count + 1 + (at + 1 < end ? this.#write(bytes, at + 1, end) : 0);
+  }
+
+  /** Sends the byte alone, because a partial send would make another byte urgent. */
+  #sendUrgent(byte: number): boolean {
+    if (this.#writing === "queued") this.#loop.batch?.run();
+    if (!this.isOpen || this.#writing !== "free") return false;
+    this.#loop.arena.bytes[COPY_AT] = byte;
+    return this.#send(COPY_AT, 1, MSG_NOSIGNAL | MSG_OOB) === 1;
+  }
+
+  #write(bytes: Uint8Array, start: number, end: number): number {
     if (this.#isOver || this.#writing === "failed" || this.#writing === "blocked") return 0;
     if (this.#state === "connecting") {
       this.#writing = "blocked";
@@ -315,7 +383,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       }
     } else if (!isQueued) return this.#writeAlone(bytes, start, end);
     batch?.run();
-    return this.write(bytes, start, end); // the batch is empty now, so this succeeds unless the stream became blocked
+    return this.#write(bytes, start, end); // the batch is empty now, so this succeeds unless the stream became blocked
   }
 
   onSent(at: number, length: number, result: number): void {
@@ -347,9 +415,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   }
 
   /** Sends bytes from the arena and returns how many the kernel accepted. */
-  #send(at: number, length: number): number {
+  #send(at: number, length: number, flags = MSG_NOSIGNAL): number {
     const { libc, arena } = this.#loop;
-    const count = libc.send(this.fd, arena.base + at, length, MSG_NOSIGNAL);
+    const count = libc.send(this.fd, arena.base + at, length, flags);
     if (count === length) return count;
     const code = count >= 0 ? EAGAIN : this.#loop.errno();
     if (code === EAGAIN) this.#writing = "blocked";
@@ -397,6 +465,8 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       undelivered: undefined,
       sendError: 0,
       isEnding: false,
+      hasReceivedUrgent: false,
+      bytesBeforeUrgent: undefined,
       closeMode: "plain",
     };
     return this.#rare;
@@ -407,11 +477,13 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   }
 
   /**
-   * Limits how long unsent bytes linger after close(). They are then lost, so the peer gets a
-   * reset.
+   * After close(), lets the kernel take the unsent bytes, which are at most one batch. It waits for
+   * a slow reader as it would for the app. If it does not take them in time, the peer gets a reset.
    */
   #limitLinger(): void {
-    if (this.#state === "closing") this.#loop.wheel.after(LINGER_MAX_MS, () => this.#abort());
+    if (this.#state !== "closing") return;
+    liftSendLimit(this.#loop, this.fd);
+    this.#loop.wheel.after(LINGER_MAX_MS, () => this.#abort());
   }
 
   // ---- closing

@@ -16,7 +16,7 @@ import {
 } from "../../base/net/net.ts";
 import { isRevoked } from "../../base/net/revoked-serials.ts";
 import type { Loop } from "../loop/loop.ts";
-import { connectTcp } from "../loop/socket.ts";
+import { connectFrom } from "../tcp/privileged-port.ts";
 import { OwnSources } from "../tcp/source-address.ts";
 import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
@@ -323,8 +323,9 @@ export class MeshTls {
   }
 
   /** Returns the target's `source` if a dial would bind it. */
-  boundSource({ source, address }: MeshTarget): string | undefined {
-    return this.#sources.find(source, address)?.address;
+  boundSource(target: MeshTarget): string | undefined {
+    const from = this.#sources.of(target);
+    return from?.isPrivileged === true ? `${from.address} privileged` : from?.address;
   }
 
   dial(target: MeshTarget, handler: StreamHandler): Stream {
@@ -359,9 +360,9 @@ export class MeshTls {
   /** Returns false if the stream has been closed meanwhile. */
   #connect(stream: TlsStream, target: MeshTarget, context: Context): boolean {
     if (stream.isGone) return false;
-    const { address, port, source } = target;
-    const from = this.#sources.find(source, address);
-    const fd = from && connectTcp(this.#loop, address, port, from);
+    const { address, port } = target;
+    const from = this.#sources.of(target);
+    const fd = from && connectFrom(this.#loop, { address, port }, from);
     this.#runtime
       .connect({
         ...(fd?.ok === true ? { fd: fd.value } : { hostname: address, port }),

@@ -9,10 +9,18 @@ import { ADDED_BYTES_MAX, HEAD_LIMITS } from "../../protocol/http1/head.ts";
  */
 export const TAIL_BYTES_MAX = ADDED_BYTES_MAX;
 
+/**
+ * Bounds a wait for a client that may be behind an outage. Linux retransmits for 924 s
+ * (tcp_retries2), so the connection would have ended without the mesh too.
+ */
+export const OUTAGE_MAX_MS = 960_000;
+/** How long Linux retransmits a SYN (tcp_syn_retries), for example while an accept queue is full. */
+export const SYN_RETRIES_MS = 127_000;
+
 export interface DataPlaneConfig {
   /**
-   * Time for a client to send a complete request head, counted from its first byte. Default 10,000
-   * (Envoy: 0, off).
+   * Time for a client to send a complete request head, counted from its first byte. Default 0:
+   * 10,000 for the external clients of a gateway, and otherwise OUTAGE_MAX_MS (Envoy: off).
    */
   readonly headerTimeoutMs: number;
   /**
@@ -50,12 +58,13 @@ export interface DataPlaneConfig {
    */
   readonly detectTimeoutMs: number;
   /**
-   * Time for a client to send its ClientHello if a route or policy depends on the SNI. Default
-   * 10,000. Otherwise only detectTimeoutMs applies.
+   * Time for a client to send its ClientHello to a gateway, or if an outbound route depends on
+   * the SNI. Default 10,000. A workload whose policy needs the SNI waits for OUTAGE_MAX_MS.
    */
   readonly helloTimeoutMs: number;
   /**
-   * Connect timeout for local apps. Default 5,000. For other hosts, the DestinationRule sets it.
+   * Connect timeout for local apps, if the client's agent may try another endpoint. Default 5,000.
+   * Other clients wait for SYN_RETRIES_MS. For other hosts, the DestinationRule sets it.
    */
   readonly appConnectTimeoutMs: number;
   /**
@@ -107,7 +116,7 @@ export interface DataPlaneConfig {
 }
 
 export const DATA_PLANE_DEFAULTS: DataPlaneConfig = {
-  headerTimeoutMs: 10_000,
+  headerTimeoutMs: 0,
   bodyTimeoutMs: 0,
   headersMax: HEAD_LIMITS.headersMax,
   idleTimeoutMs: 3_600_000,

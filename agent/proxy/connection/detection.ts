@@ -33,9 +33,12 @@ export function detectProtocol(
   else new Detection(stream, context, destinationKey, takeOver);
 }
 
+/** Further time for a request line. Bytes that only resemble one are then relayed as opaque TCP. */
+const LINE_TIMEOUT_MS = 10_000;
+
 class Detection extends FirstBytes {
   readonly #takeOver: TakeOver;
-  /** The bytes so far could start a request line, so the head timeout applies. */
+  /** The bytes so far could start a request line, so a longer timeout applies. */
   #isLineBegun = false;
 
   constructor(stream: Stream, context: ThreadContext, destinationKey: string, takeOver: TakeOver) {
@@ -66,8 +69,11 @@ class Detection extends FirstBytes {
     return this.decide((onFirstByte) => this.#takeOver(protocol, onFirstByte), wasSilent);
   }
 
+  protected override get mayServerSpeakFirst(): boolean {
+    return true;
+  }
   protected override onTimeout(): void {
-    if (this.#isLineBegun) this.setDeadline(this.context.config.headerTimeoutMs);
+    if (this.#isLineBegun) this.setDeadline(this.context.config.headerTimeoutMs || LINE_TIMEOUT_MS);
     else this.#decide("opaque", this.buffered.isEmpty);
     this.#isLineBegun = false;
   }

@@ -40,11 +40,16 @@ export abstract class FirstBytes extends ErrorBoundary implements OpenConnection
     this.#deadline.set(this.context.nowMs() + waitMs);
   }
 
+  /** If so, a client that half-closes without a byte may still wait for a response. */
+  protected get mayServerSpeakFirst(): boolean {
+    return false;
+  }
+
   /** Called with new bytes while there is no decision yet. */
   protected abstract inspect(bytes: Uint8Array, start: number, end: number): void;
   /** Called if there is no decision by the deadline. */
   protected abstract onTimeout(): void;
-  /** Called if the client half-closes after the buffered bytes. */
+  /** Called if the client half-closes or sends urgent data after the buffered bytes. */
   protected abstract onEarlyEnd(): void;
 
   /** Hands the stream to its next handler, at most once. Returns false if no handler took it. */
@@ -74,11 +79,18 @@ export abstract class FirstBytes extends ErrorBoundary implements OpenConnection
     if (!this.#isDone) this.inspect(bytes, start, end); // ignore further bytes of a rejected connection
   }
 
+  /** Ends the inspection, because the app may read these bytes without the urgent one. */
+  onUrgent(stream: Stream, afterBytes: number): void {
+    if (this.#isDone) return;
+    this.runProtected(() => this.onEarlyEnd());
+    if (stream.handler !== this) stream.handler.onUrgent?.(stream, afterBytes);
+  }
+
   protected override writable(): void {}
 
   protected override ended(stream: Stream): void {
     this.#hasEnded = true;
-    if (!this.buffered.isEmpty) this.onEarlyEnd();
+    if (!this.buffered.isEmpty || this.mayServerSpeakFirst) this.onEarlyEnd();
     else {
       stream.close(); // no data was exchanged
       this.#finish();

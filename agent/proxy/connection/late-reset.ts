@@ -4,12 +4,13 @@
 // response must not look complete (ADR 23).
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
+import { OUTAGE_MAX_MS } from "./config.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
 /** A client that has not read the earlier responses by then loses them. */
-export const RESET_DELAY_MAX_MS = 30_000;
+export const RESET_DELAY_MAX_MS = OUTAGE_MAX_MS;
 /** No event reports an acknowledgement, so we poll. The interval doubles each time. */
 const PAUSE_MIN_MS = 10;
 const PAUSE_MAX_MS = 500;
@@ -84,5 +85,12 @@ export class LateReset extends ErrorBoundary implements OpenConnection, Due {
   #finish(): void {
     this.#deadline.cancel();
     this.context.unregister(this);
+  }
+}
+
+/** The same for a relay whose other side was reset. A write fails at once, as without the mesh. */
+export class LateRelayReset extends LateReset {
+  protected override received(): void {
+    this.cut();
   }
 }

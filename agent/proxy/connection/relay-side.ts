@@ -36,6 +36,8 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
   /** We have half-closed. */
   isEnding = false;
   sentBytes = 0;
+  /** The offset of the last urgent byte, counted like `sentBytes`. */
+  #urgentOffset: number | undefined;
   #isPaused = false;
   /** The other side's resumable stream is disconnected. */
   #isFrozen = false;
@@ -56,6 +58,13 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
     this.isConnected = true;
     stream.resetIfAbandoned?.();
     movableOf(stream)?.setOwner?.(this);
+    this.#markUrgent();
+  }
+
+  #markUrgent(): void {
+    if (this.#urgentOffset === undefined || !this.isConnected) return;
+    const writtenBytes = this.sentBytes - this.sendBuffer.unsentBytes;
+    this.stream?.markUrgent?.(this.#urgentOffset - writtenBytes);
   }
 
   /** Prepares for another stream, which gets the retained bytes again. */
@@ -144,6 +153,12 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
   }
 
   // ---- events
+
+  onUrgent(_stream: Stream, afterBytes: number): void {
+    const other = this.#relay.otherThan(this);
+    other.#urgentOffset = other.sentBytes + afterBytes;
+    other.#markUrgent();
+  }
 
   protected override opened(stream: Stream): void {
     this.#connect(stream);

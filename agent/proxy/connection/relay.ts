@@ -12,6 +12,7 @@ import {
 import type { MovedRelay, MovedSide } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { dueAfter } from "./config.ts";
+import { LateRelayReset } from "./late-reset.ts";
 import type { MovableConnection, OpenConnection } from "./open-connections.ts";
 import { RelaySide, type SideEvents } from "./relay-side.ts";
 import type { OnFirstByte } from "./server-first.ts";
@@ -308,10 +309,23 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     } else if (reason.code === UNPROCESSED && side.sendBuffer.isRetaining) {
       side.disconnect();
       this.#connectFailed(reason.code);
-    } else {
-      if (reason.code === UNPROCESSED) this.flags = "UF";
+    } else this.#passReset(side, reason.code);
+  }
+
+  /** Their sender has seen the bytes before its reset acknowledged, so the reset waits for them. */
+  #passReset(from: RelaySide, code: string): void {
+    if (code === UNPROCESSED) this.flags = "UF";
+    const isReset =
+      (code === "ECONNRESET" || code === "EPIPE") && from.stream?.isSessionGone !== true;
+    const { stream } = this.otherThan(from);
+    // A program that is blocked in a write would never read them.
+    if (!isReset || from.sendBuffer.unsentBytes > 0 || stream?.hasUndelivered?.(0) !== true) {
       this.cut();
+      return;
     }
+    stream.resume();
+    new LateRelayReset(stream, this, this.#context, 0);
+    this.#finish();
   }
 
   #connectFailed(code: string): void {

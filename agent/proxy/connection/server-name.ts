@@ -24,6 +24,8 @@ export interface SniOptions {
    * detectTimeoutMs applies, and server-first ports do not wait at all.
    */
   readonly isNeeded: boolean;
+  /** Replaces helloTimeoutMs. */
+  readonly timeoutMs?: number;
 }
 
 /**
@@ -57,11 +59,16 @@ class SniReader extends FirstBytes {
   constructor(
     stream: Stream,
     context: ThreadContext,
-    { destinationKey, isNeeded }: SniOptions,
+    { destinationKey, isNeeded, timeoutMs }: SniOptions,
     onSni: OnSni,
   ) {
     const { helloTimeoutMs, detectTimeoutMs } = context.config;
-    super(stream, context, destinationKey, isNeeded ? helloTimeoutMs : detectTimeoutMs);
+    super(
+      stream,
+      context,
+      destinationKey,
+      isNeeded ? (timeoutMs ?? helloTimeoutMs) : detectTimeoutMs,
+    );
     this.#onSni = onSni;
   }
 

@@ -4,6 +4,7 @@
 
 import type { InboundPort } from "../../policy/local-workload.ts";
 import type { Caller } from "../../policy/request-view.ts";
+import { SYN_RETRIES_MS } from "../connection/config.ts";
 import { Target } from "../upstream/http-upstream.ts";
 import { ALPN_HTTP2_APP } from "../upstream/mesh-alpn.ts";
 import { UNLIMITED, type UpstreamCluster } from "../upstream/upstream-cluster.ts";
@@ -31,7 +32,7 @@ export function appCluster(
   // Requests are always written as HTTP/1.1; the stream translates them if the app uses another
   // protocol.
   const http = speaks === undefined ? target : { ...target, wireProtocol: speaks, http2 };
-  const key = `${clusterName} ${target.address} ${target.from}${isClaimed ? " http2" : ""}`;
+  const key = `${clusterName} ${target.address} ${target.from} ${arrival.is}${isClaimed ? " http2" : ""}`;
   return apps.get(identity, key, () => {
     const endpoint = {
       id: `${port.appAddress}:${port.appPort}`,
@@ -51,7 +52,7 @@ export function appCluster(
       outlier: undefined,
       limits: {
         maxConnections: UNLIMITED,
-        connectTimeoutMs: config.appConnectTimeoutMs,
+        connectTimeoutMs: arrival.is === "mesh" ? config.appConnectTimeoutMs : SYN_RETRIES_MS,
         maxPendingRequests: UNLIMITED,
         maxRequests: UNLIMITED,
         maxRequestsPerConnection: 0,

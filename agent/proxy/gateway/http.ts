@@ -46,6 +46,8 @@ import { dropForged } from "./sanitize-headers.ts";
  * default (client_body_timeout).
  */
 const EXTERNAL_BODY_TIMEOUT_MS = 60_000;
+/** The same for `--http-header-seconds`. */
+const EXTERNAL_HEADER_TIMEOUT_MS = 10_000;
 
 export class GatewayHandler implements RequestHandler {
   readonly mayQueue = true;
@@ -95,6 +97,10 @@ export class GatewayHandler implements RequestHandler {
 
   get namespace(): string | undefined {
     return this.#listener?.client.party.namespace;
+  }
+
+  get defaultHeaderTimeoutMs(): number | undefined {
+    return this.#caller.identity === undefined ? EXTERNAL_HEADER_TIMEOUT_MS : undefined;
   }
 
   get defaultBodyTimeoutMs(): number {

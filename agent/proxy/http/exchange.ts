@@ -11,6 +11,7 @@ import { BodyReader } from "../../protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
 import { isIdempotent } from "../../resilience/retry.ts";
+import { OUTAGE_MAX_MS } from "../connection/config.ts";
 import { FAILURES, type Failure, withRetriesExhausted } from "../upstream/failure.ts";
 import type { HttpUpstream, Target, UpstreamListener } from "../upstream/http-upstream.ts";
 import { Attempts, type Requester } from "./attempts.ts";
@@ -196,9 +197,9 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   // ---- the request
 
   /** Starts the header timeout when part of a head has arrived. */
-  awaitHead(nowMs: number): void {
+  awaitHead(nowMs: number, defaultTimeoutMs = OUTAGE_MAX_MS): void {
     if (this.#headDueMs !== NEVER) return;
-    this.#headDueMs = nowMs + this.#context.config.headerTimeoutMs;
+    this.#headDueMs = nowMs + (this.#context.config.headerTimeoutMs || defaultTimeoutMs);
     this.arm(this.#headDueMs);
   }
 

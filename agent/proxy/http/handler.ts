@@ -36,6 +36,8 @@ export interface RequestHandler {
   readonly tracing?: Tracing | undefined;
   /** The namespace of the workload that sends or receives the requests, or of the gateway. */
   readonly namespace?: string | undefined;
+  /** Applies if the agent has no `headerTimeoutMs`. Default OUTAGE_MAX_MS. */
+  readonly defaultHeaderTimeoutMs?: number | undefined;
   /** Applies if the agent has no `bodyTimeoutMs`. Absent or 0: a body has no time limit. */
   readonly defaultBodyTimeoutMs?: number;
   /** The handler for HTTP/2 clients, if it differs. */

@@ -153,7 +153,7 @@ export class HttpConnection
 
   #awaitHead(bytes: Uint8Array, start: number, end: number): number {
     this.#buffer(bytes, start, end);
-    this.#borrow().awaitHead(this.#activeMs);
+    this.#borrow().awaitHead(this.#activeMs, this.#handler.defaultHeaderTimeoutMs);
     return end;
   }
 

@@ -9,6 +9,7 @@ import {
   ServerConnection,
   type ServerEvents,
 } from "../../protocol/http2/server-connection.ts";
+import { OUTAGE_MAX_MS } from "../connection/config.ts";
 import { Lingering } from "../connection/lingering.ts";
 import type { OpenConnection } from "../connection/open-connections.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
@@ -20,7 +21,7 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   openIndex = -1;
   readonly #connection: ServerConnection;
   readonly #serve: (vconn: Stream) => void;
-  readonly #handler: Pick<RequestHandler, "refresh" | "isObsolete">;
+  readonly #handler: Pick<RequestHandler, "refresh" | "isObsolete" | "defaultHeaderTimeoutMs">;
   readonly #context: ThreadContext;
   readonly #deadline: Deadline;
   #activeMs: number;
@@ -33,7 +34,7 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
    */
   constructor(
     stream: Stream,
-    handler: Pick<RequestHandler, "refresh" | "isObsolete">,
+    handler: Pick<RequestHandler, "refresh" | "isObsolete" | "defaultHeaderTimeoutMs">,
     context: ThreadContext,
     serve: (vconn: Stream) => void,
     make = (events: ServerEvents) => new ServerConnection(context.deps.http2, events, stream),
@@ -75,13 +76,18 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
 
   // ---- timeouts
 
+  get #headerTimeoutMs(): number {
+    const { defaultHeaderTimeoutMs = OUTAGE_MAX_MS } = this.#handler;
+    return this.#context.config.headerTimeoutMs || defaultHeaderTimeoutMs;
+  }
+
   /** Applies the header timeout while a head or the preface is incomplete. */
   #await(): void {
     const pending = this.#connection.pendingHead;
     if (pending === this.#awaited) return;
     this.#awaited = pending;
     if (pending < 0) this.#deadline.cancel();
-    else this.#deadline.set(this.#activeMs + this.#context.config.headerTimeoutMs);
+    else this.#deadline.set(this.#activeMs + this.#headerTimeoutMs);
   }
 
   onDue(): void {
@@ -101,13 +107,13 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   }
 
   #endIdle(nowMs: number): number {
-    const { idleTimeoutMs, headerTimeoutMs } = this.#context.config;
+    const { idleTimeoutMs } = this.#context.config;
     if (this.#connection.streamCount > 0) return nowMs + idleTimeoutMs;
     const dueMs = this.#activeMs + idleTimeoutMs;
     if (dueMs > nowMs) return dueMs;
-    if (dueMs + headerTimeoutMs > nowMs) {
+    if (dueMs + this.#headerTimeoutMs > nowMs) {
       this.#connection.retire();
-      return dueMs + headerTimeoutMs;
+      return dueMs + this.#headerTimeoutMs;
     }
     this.#connection.end(); // the client ignored the GOAWAY
     return NEVER;

@@ -1,7 +1,7 @@
 // Opaque TCP connections to a local workload. They are authorized when they open, and again
 // whenever the snapshot changes.
 import { type LoggedCall, recordedCall } from "../../base/format/logged-call.ts";
-import type { Stream } from "../../base/net/net.ts";
+import { isPrivilegedPort, type Stream } from "../../base/net/net.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
 import { auditPoliciesKey } from "../../observe/logs/policy-log.ts";
 import {
@@ -17,6 +17,7 @@ import {
   violatesStrictMtls,
 } from "../../policy/authz/authorize.ts";
 import type { Caller } from "../../policy/request-view.ts";
+import { OUTAGE_MAX_MS, SYN_RETRIES_MS } from "../connection/config.ts";
 import {
   type ConnectionTimeouts,
   Relay,
@@ -120,7 +121,8 @@ export function relayInboundTls(
   const { appAddress, appPort } = inbound.at.port;
   const destinationKey = `at ${appAddress} ${appPort}`;
   const isNeeded = needsServerName(inbound.workload.authorization);
-  readServerName(stream, proxy.context, { destinationKey, isNeeded }, (sni, onFirstByte) => {
+  const options = { destinationKey, isNeeded, timeoutMs: OUTAGE_MAX_MS };
+  readServerName(stream, proxy.context, options, (sni, onFirstByte) => {
     const now = proxy.view && refreshInbound(proxy.view, inbound, arrival); // the snapshot may have changed meanwhile
     if (now !== undefined)
       relayInboundTcp(proxy, now, arrival, caller, stream, { onFirstByte, sni });
@@ -187,10 +189,11 @@ interface Arrived extends ConnectionHints {
  */
 const portBeside = (port: number): number => 1_024 + (port % 31_744);
 
-/** Undefined leaves the choice to the kernel, because the streams of a mesh connection share a port. */
+/** Undefined means any free port. The streams of a mesh connection share a port. */
 function sourcePortOf(arrival: Arrival, { peerPort }: Stream): number | undefined {
   if (arrival.is !== "plain") return undefined;
-  return arrival.isOwn === true ? portBeside(peerPort) : peerPort;
+  if (arrival.isOwn !== true) return peerPort;
+  return isPrivilegedPort(peerPort) ? undefined : portBeside(peerPort);
 }
 
 class InboundTcp implements RelayHooks {
@@ -243,10 +246,14 @@ class InboundTcp implements RelayHooks {
     }
     const relay = new Relay(stream, this.#proxy.context, this);
     const app = appTarget(this.#inbound, arrival, caller);
-    const { appConnectTimeoutMs } = this.#proxy.config;
+    const mayFailOver = arrival.is === "mesh" && stream.isOnlyEndpoint !== true;
+    const appConnectTimeoutMs = mayFailOver
+      ? this.#proxy.config.appConnectTimeoutMs
+      : SYN_RETRIES_MS;
     const fromPort = sourcePortOf(arrival, stream);
     const { connectTimeoutMs = appConnectTimeoutMs, keepalive } = pool?.limits ?? {};
-    relay.dial({ ...app, fromPort, keepalive }, connectTimeoutMs);
+    const isPrivileged = isPrivilegedPort(stream.peerPort);
+    relay.dial({ ...app, fromPort, isPrivileged, keepalive }, connectTimeoutMs);
   }
 
   restore(restored: RestoredRelay): "denied" | "overflow" | undefined {

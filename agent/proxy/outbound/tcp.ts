@@ -8,6 +8,7 @@ import { type LoggedCall, recordedCall } from "../../base/format/logged-call.ts"
 import { isVirtual } from "../../base/net/ip-text.ts";
 import {
   type DialTarget,
+  isPrivilegedPort,
   type OriginalDestination,
   type Stream,
   UNPROCESSED,
@@ -25,6 +26,7 @@ import type { Destination, TcpRoute } from "../../policy/routing.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
 import { vouchFor } from "../../resilience/host-health.ts";
 import { FAILOVERS_MAX } from "../../resilience/retry.ts";
+import { SYN_RETRIES_MS } from "../connection/config.ts";
 import {
   type ConnectionTimeouts,
   Relay,
@@ -52,6 +54,10 @@ import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
 
 /** Maximum failed dials for one connection. Nothing has been sent yet, so a retry is always safe. */
 const ATTEMPTS_MAX = 3;
+/** The errors of a dial during an outage, or to an agent that is too busy for the handshake. */
+const TRANSIENT_ERRORS = ["ETIMEDOUT", "EHOSTUNREACH", "ECONNRESET"];
+/** A dial that fails sooner was rejected. This also paces the repeated dials. */
+const TRANSIENT_AFTER_MS = 1_500;
 /** Shortened connect timeout for a host that gossip reports as down. */
 const LOST_TIMEOUT_MS = 200;
 /** The route of a connection to a destination that the mesh does not know. */
@@ -282,6 +288,7 @@ class OutboundTcp implements RelayHooks {
   readonly #stream: Stream;
   readonly #original: TcpDestination;
   #startMs: number;
+  #dialledMs = 0;
   readonly #tried: number[] = [];
   /** The endpoints among `#tried` whose agents could not reach their apps. */
   #failovers = 0;
@@ -329,12 +336,7 @@ class OutboundTcp implements RelayHooks {
       return;
     }
     this.#relay = new Relay(this.#stream, this.#proxy.context, this);
-    if (
-      first?.is === "mesh" &&
-      this.#tcpPlan.pinned === undefined &&
-      cluster.view.targets.length > 1
-    )
-      this.#relay.retainForFailover();
+    if (first?.is === "mesh" && first.isOnlyEndpoint !== true) this.#relay.retainForFailover();
     const { connectTimeoutMs } = cluster.view.limits;
     // The host may be up after all, but its clients have other endpoints to try.
     const timeoutMs = this.isLost()
@@ -420,7 +422,7 @@ class OutboundTcp implements RelayHooks {
     if (code === UNPROCESSED) this.#failovers++;
     const isSpent =
       this.#failovers > FAILOVERS_MAX || this.#tried.length - this.#failovers >= ATTEMPTS_MAX;
-    const next = isSpent ? undefined : this.#nextTarget();
+    const next = (isSpent ? undefined : this.#nextTarget()) ?? this.#startOver(code);
     if (next === undefined) return undefined;
     this.#family?.closed("UF"); // set if the connection to the previous endpoint's agent had opened
     this.#family = undefined;
@@ -468,6 +470,22 @@ class OutboundTcp implements RelayHooks {
     }
   }
 
+  /**
+   * The client's connect() has succeeded, so it cannot retry. The agent keeps dialling for as long
+   * as the client's kernel would have.
+   */
+  #startOver(code: string): DialTarget | undefined {
+    const nowMs = this.#proxy.context.nowMs();
+    const isTransient =
+      TRANSIENT_ERRORS.includes(code) && nowMs - this.#dialledMs >= TRANSIENT_AFTER_MS;
+    const isLimited =
+      this.#gateway !== undefined || this.#tcpPlan.cluster.view.limits.isConnectTimeoutSet === true;
+    if (!isTransient || isLimited || nowMs - this.#startMs >= SYN_RETRIES_MS) return undefined;
+    this.#tried.length = 0;
+    this.#failovers = 0;
+    return this.#nextTarget();
+  }
+
   #nextTarget(): DialTarget | undefined {
     const { cluster, pinned } = this.#tcpPlan;
     if (pinned !== undefined && this.#tried.length > 0) return undefined;
@@ -476,8 +494,15 @@ class OutboundTcp implements RelayHooks {
     if (this.#tried.includes(position)) return undefined;
     if (pinned === undefined && position < 0) return undefined;
     this.#tried.push(position);
+    this.#dialledMs = this.#proxy.context.nowMs();
     this.#target = pinned ?? cluster.target(position);
-    return this.#target && { ...this.#target.dialOpaque, source: this.#stream.peerAddress };
+    const facts = {
+      source: this.#stream.peerAddress,
+      // A gateway's client must not appear as root on the gateway's host.
+      isPrivileged: this.#gateway === undefined && isPrivilegedPort(this.#stream.peerPort),
+      isOnlyEndpoint: pinned !== undefined || cluster.view.targets.length <= 1,
+    };
+    return this.#target && { ...this.#target.dialOpaque, ...facts };
   }
 
   #report(verdict: "success" | "no_answer"): void {

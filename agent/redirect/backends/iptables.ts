@@ -128,6 +128,8 @@ function matchText(match: Match, family: Family): string {
       return "-m tcp --tcp-flags SYN,ACK SYN";
     case "synack":
       return "-m tcp --tcp-flags FIN,SYN,RST,ACK SYN,ACK";
+    case "mid_connection":
+      return "-m tcp --tcp-flags SYN,RST NONE";
     case "unknown_flow":
       return "-m tcp --tcp-flags SYN,RST NONE -m conntrack --ctstate INVALID,NEW";
     case "not_established":

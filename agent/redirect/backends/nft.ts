@@ -131,6 +131,8 @@ function matchText(match: Match, family: Family): string {
       return "tcp flags & (syn | ack) == syn";
     case "synack":
       return "tcp flags & (fin | syn | rst | ack) == (syn | ack)";
+    case "mid_connection":
+      return "tcp flags & (syn | rst) == 0";
     case "unknown_flow":
       return "tcp flags & (syn | rst) == 0 ct state new,invalid";
     case "not_established":

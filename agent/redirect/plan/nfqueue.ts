@@ -3,10 +3,11 @@
 // cached, because a server may stop listening after any connection (ADR 136).
 //   nfqueue_{out,in}    SYNs to the mesh -> nfqueue; containers use nfqueue_containers
 //   nfqueue             -> the agent's queue (agent/os/netlink/nfqueue.ts); without an agent the packet passes
+//   connect_probe       drops the last ACK of a probe's handshake, so that no server accepts it
 //   owner, in           a packet marked REFUSED_MARK -> a closed port, for which the kernel sends the reset
 //   guard               a packet marked UNREACHABLE_MARK -> "host unreachable"
 
-import { REFUSED_MARK, UNREACHABLE_MARK } from "../../os/sys/marks.ts";
+import { PROBE_BIT, REFUSED_MARK, UNREACHABLE_MARK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
 import { local, rangesOf, skipPortConflicts, tcp } from "./parts.ts";
 import type { Chain, Match, Rule } from "./rules.ts";
@@ -43,6 +44,7 @@ export function planHolds(
   const [exempt, ...redirected] = out.rules;
   const why = "workloads of this host";
   return [
+    planProbes(input),
     {
       name: "nfqueue",
       table: "mangle",
@@ -78,6 +80,19 @@ export function planHolds(
     },
   ];
 }
+
+const planProbes = ({ agentUid: uid }: RedirectInput): Chain => ({
+  name: "connect_probe",
+  table: "raw",
+  entry: { hook: "output", matches: [{ is: "marked", mark: PROBE_BIT, mask: PROBE_BIT }] },
+  rules: [
+    {
+      matches: [tcp, { is: "mid_connection" }, { is: "owner", owner: { is: "uid", uid } }],
+      verdict: { is: "drop" },
+      why: "the server must not accept a probe",
+    },
+  ],
+});
 
 const hasApps = ({ workloads }: RedirectInput): boolean =>
   workloads.some(({ appPorts }) => appPorts.length > 0);

@@ -8,6 +8,7 @@ import {
   APP_ZONE,
   CONTAINER_MARK,
   NEIGHBOUR_MARK,
+  PROBE_BIT,
   PUBLISHED_MARK,
   PUBLISHED_MASK,
 } from "../../os/sys/marks.ts";
@@ -105,7 +106,10 @@ export const planPublished = (input: RedirectInput): Chain[] =>
         {
           name: "published_masq",
           table: "nat",
-          entry: { hook: "postrouting", matches: [{ is: "marked", mark: NEIGHBOUR_MARK }] },
+          entry: {
+            hook: "postrouting",
+            matches: [{ is: "marked", mark: NEIGHBOUR_MARK, mask: ~PROBE_BIT >>> 0 }],
+          },
           rules: [
             {
               matches: [],

@@ -36,6 +36,8 @@ export type Match =
   | { readonly is: "opens" }
   /** A listener's reply. */
   | { readonly is: "synack" }
+  /** Neither a SYN nor a reset. */
+  | { readonly is: "mid_connection" }
   /** A mid-connection packet without a conntrack entry. */
   | { readonly is: "unknown_flow" }
   /** A mid-connection packet, unless conntrack has seen packets in both directions. */
@@ -170,6 +172,7 @@ export type ChainName =
   | "published_local"
   | "published_masq"
   | "nfqueue"
+  | "connect_probe"
   | "nfqueue_out"
   | "nfqueue_in"
   | "nfqueue_containers"

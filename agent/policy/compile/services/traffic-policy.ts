@@ -265,6 +265,7 @@ function limitsOf(
     // 0 means unlimited in all of these, as in Istio.
     maxConnections: tcp?.maxConnections || UNLIMITED,
     connectTimeoutMs: milliseconds(tcp?.connectTimeout, DEFAULT_LIMITS.connectTimeoutMs),
+    ...(tcp?.connectTimeout === undefined ? {} : { isConnectTimeoutSet: true }),
     maxPendingRequests: http?.http1MaxPendingRequests || UNLIMITED,
     maxRequests: http?.http2MaxRequests || UNLIMITED,
     maxRequestsPerConnection: http?.maxRequestsPerConnection || UNLIMITED,

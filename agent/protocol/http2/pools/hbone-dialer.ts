@@ -40,9 +40,10 @@ export class HboneDialer implements Network {
   dial(target: DialTarget, handler: StreamHandler): Stream {
     if (target.is !== "mesh" || target.tunnelTo === undefined)
       return this.#network.dial(target, handler);
-    const connection = this.#pool.connectionFor(keyOf(target), (one) =>
-      this.#network.dial(target, one),
-    );
+    // All tunnels of a connection have the privilege of its source port.
+    const key =
+      keyOf(target) + (target.isPrivileged === true ? ` privileged ${target.source}` : "");
+    const connection = this.#pool.connectionFor(key, (one) => this.#network.dial(target, one));
     return connection.adopt(new DialledTunnel(connection, handler, target.tunnelTo));
   }
 

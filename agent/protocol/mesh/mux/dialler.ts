@@ -28,7 +28,7 @@ const CLOSE_MS = 30_000;
 
 export interface MuxDiallerDeps {
   readonly network: Network;
-  /** Returns MeshTarget.source if the connection must bind it, and otherwise undefined. */
+  /** Identifies the source address and the kind of port that the connection must bind, if any. */
   boundSource(target: MeshTarget): string | undefined;
   /**
    * Called when some streams are retiring; see Stream.isRetiring. Never called during a call from

@@ -11,7 +11,7 @@ import {
 } from "../../../base/format/phases.ts";
 
 export const FRAME = {
-  /** Opens a stream, with increasing ids. Payload: its index in STREAM_TYPES, as a word. */
+  /** Opens a stream, with increasing ids. Payload: its index in STREAM_TYPES and flags, as a word. */
   open: 1,
   /** 1 to PAYLOAD_BYTES_MAX bytes of a stream. */
   data: 2,
@@ -66,16 +66,22 @@ export const FRAME = {
   timingRequest: 24,
   /** Precedes the final response head. Payload: see writeTiming(). */
   timing: 25,
+
+  /** Payload: the offset of an urgent byte that follows, in 64 bits. See urgent.ts. */
+  urgent: 30,
 } as const;
 export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 
 /** `http2` carries HTTP/1.1 like `http`, but its requests must reach the app as HTTP/2. */
 export const STREAM_TYPES = ["http", "http2", "tcp", "connectCheck"] as const;
 export type StreamType = (typeof STREAM_TYPES)[number];
+/** A flag of `open`. See MeshTarget.isOnlyEndpoint. */
+export const ONLY_ENDPOINT = 0x100;
 
 export const FRAME_HEADER_BYTES = 8;
 export const PAYLOAD_BYTES_MAX = 65_536;
 export const WORD_BYTES = 4;
+export const URGENT_BYTES = 8;
 export const SECRET_BYTES = 16;
 const TOKEN_BYTES = SECRET_BYTES + WORD_BYTES;
 export const RESUME_BYTES = TOKEN_BYTES + 16;
@@ -119,6 +125,7 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.retired]: { from: "dialler", isOfSession: true },
   [FRAME.sessionPing]: { isOfSession: true },
   [FRAME.sessionPong]: { isOfSession: true },
+  [FRAME.urgent]: { bytes: URGENT_BYTES },
   [FRAME.timingRequest]: { from: "dialler" },
   [FRAME.timing]: { bytes: TIMING_BYTES, from: "acceptor" },
 };

@@ -88,6 +88,7 @@ export class MuxPool implements Network {
   #open(type: StreamType, target: MeshTarget, handler: StreamHandler, resume?: Resume): MuxStream {
     const stream = new MuxStream(type, this.#deps, handler, false);
     stream.resumeRequest = resume;
+    stream.isOnlyEndpoint = target.isOnlyEndpoint === true;
     stream.mayRedial = !this.#dialler.add(stream, target).isConnecting;
     return stream;
   }

@@ -14,6 +14,7 @@ import {
   FRAME,
   type Frame,
   type FrameKind,
+  ONLY_ENDPOINT,
   type Resume,
   readResume,
   readTiming,
@@ -27,6 +28,7 @@ import { type FrameEvents, FrameReader } from "./frame-reader.ts";
 import { FrameWriter } from "./frame-writer.ts";
 import { SessionPing } from "./session-ping.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";
+import { receiveUrgent } from "./urgent.ts";
 
 /**
  * Maximum concurrent streams, and new streams in one read. A stream that is reset at once has still
@@ -285,9 +287,13 @@ export class MuxSession implements StreamHandler, FrameEvents {
     const word = length === WORD_BYTES ? readWord(bytes, at) : 0;
     let isValid: boolean;
     if (id === 0) isValid = this.#onSessionFrame(kind, bytes, at);
-    else if (kind === FRAME.open) isValid = this.#onPeerOpen(id, STREAM_TYPES[word]);
-    else if (kind === FRAME.resume) isValid = this.#onPeerOpen(id, "tcp", readResume(bytes, at));
-    else if (kind === FRAME.timing)
+    else if (kind === FRAME.open) isValid = this.#onPeerOpen(id, word);
+    else if (kind === FRAME.resume)
+      isValid = this.#onPeerOpen(id, STREAM_TYPES.indexOf("tcp"), readResume(bytes, at));
+    else if (kind === FRAME.urgent) {
+      const stream = this.#streams.get(id);
+      isValid = stream ? receiveUrgent(stream, bytes, at) : this.#onFrameOfClosed(kind, id);
+    } else if (kind === FRAME.timing)
       isValid =
         this.#streams.get(id)?.onTiming(readTiming(bytes, at)) ?? this.#onFrameOfClosed(kind, id);
     else isValid = this.#streams.get(id)?.onFrame(kind, word) ?? this.#onFrameOfClosed(kind, id);
@@ -308,7 +314,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
     return id <= this.#lastId;
   }
 
-  #onPeerOpen(id: number, type: StreamType | undefined, resume?: Resume): boolean {
+  #onPeerOpen(id: number, word: number, resume?: Resume): boolean {
+    const type = STREAM_TYPES[word & ~ONLY_ENDPOINT];
     if (type === undefined || id <= this.#lastId || this.retirement === "retired") return false;
     this.#lastId = id;
     if (this.#streams.size >= STREAMS_MAX || ++this.#opensInRead > STREAMS_MAX) {
@@ -318,6 +325,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     const stream = new MuxStream(type, this.#deps, IGNORE, true);
     stream.attach(this, id);
     stream.resumeRequest = resume;
+    stream.isOnlyEndpoint = (word & ONLY_ENDPOINT) !== 0;
     this.#streams.set(id, stream);
     if (type === "tcp") this.#tolerateLoss();
     if (resume !== undefined) stream.receiver.credit = 0;

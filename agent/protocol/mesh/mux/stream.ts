@@ -18,6 +18,7 @@ import type { MovedLink } from "../../../base/net/relay-state.ts";
 import {
   FRAME,
   type FrameKind,
+  ONLY_ENDPOINT,
   type Resume,
   resumeIdOf,
   STREAM_TYPES,
@@ -31,6 +32,7 @@ import type { FrameWriter } from "./frame-writer.ts";
 import { Receiver, type ReceiverDeps } from "./receiver.ts";
 import { Resumption, type ResumptionDeps } from "./resumption.ts";
 import type { SessionPing } from "./session-ping.ts";
+import { sendUrgent } from "./urgent.ts";
 
 export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
   /** Called if a TCP stream fails because its session has ended. */
@@ -73,8 +75,10 @@ export class MuxStream implements Stream {
   isSessionGone = false;
   isUnprocessed = false;
   isAppReset = false;
+  isOnlyEndpoint = false;
   awaitsPong = false;
   wantsTiming = false;
+  urgentOffset: number | undefined;
   timing: PhaseDurations | undefined;
   mesh: MeshPeer | undefined;
   peerAddress = "";
@@ -153,6 +157,11 @@ export class MuxStream implements Stream {
 
   markUnprocessed(): void {
     this.sendFrame(FRAME.unprocessed);
+  }
+
+  markUrgent(afterBytes: number): void {
+    this.urgentOffset = this.sent + afterBytes;
+    if (!this.isSuspended) sendUrgent(this);
   }
 
   markAppReset(): void {
@@ -254,6 +263,7 @@ export class MuxStream implements Stream {
   /** Ends `isSuspended`. */
   proceed(): void {
     this.isSuspended = false;
+    sendUrgent(this);
     this.#sendEnd();
     this.writable();
   }
@@ -287,16 +297,16 @@ export class MuxStream implements Stream {
   }
 
   /**
-   * A TCP stream drops its unread bytes as a socket does, unless their end has arrived. A write
+   * A TCP stream drops its unread bytes, unless their end or the peer's reset has arrived. A write
    * fails even then, because a program that is blocked in it would never read them.
    */
-  fail(code: string): void {
+  fail(code: string, isPeerReset = false): void {
     const { end, bufferedBytes } = this.receiver;
     this.detach();
     const isBlocked =
       this.ownEnd === "none" && (this.#isWriteBlocked || this.isSuspended || this.awaitsPong);
     const delivers = this.isOpaque
-      ? end === "pending" && !isBlocked
+      ? (end === "pending" || (isPeerReset && this.receiver.isBuffering)) && !isBlocked
       : end === "pending" || bufferedBytes > 0;
     // A revoked peer's buffered requests must not reach the application.
     if (delivers && code !== "EKEYREVOKED") this.#pendingError = code;
@@ -318,7 +328,10 @@ export class MuxStream implements Stream {
     this.#state = "awaiting";
     this.#copyPeer(session);
     if (this.resumeRequest === undefined)
-      this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type));
+      this.sendFrame(
+        FRAME.open,
+        STREAM_TYPES.indexOf(this.type) | (this.isOnlyEndpoint ? ONLY_ENDPOINT : 0),
+      );
     else this.sendFrame(FRAME.resume, writeResume(this.resumeRequest));
     if (this.type !== "tcp") this.#opened();
   }
@@ -431,7 +444,7 @@ export class MuxStream implements Stream {
   #onReset(): void {
     if (this.#resumption?.onReset() === true) return;
     const isUnprocessed = this.type === "tcp" && this.isUnprocessed && this.receiver.received === 0;
-    this.fail(isUnprocessed ? UNPROCESSED : "ECONNRESET");
+    this.fail(isUnprocessed ? UNPROCESSED : "ECONNRESET", !isUnprocessed);
   }
 
   #sendPong(): void {

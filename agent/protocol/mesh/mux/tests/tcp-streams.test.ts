@@ -69,14 +69,30 @@ test("an outage fails only the streams that have written, and new streams use a 
   ]);
 });
 
-test("a reset reaches a paused reader at once, and is not counted as a truncation", () => {
+test("a reset reaches a paused reader after the bytes before it, and is not counted as a truncation", () => {
   const w = streamWorld(5);
   const { client, server } = connectTcp(w);
   server.stream?.pause();
   client.send("unread");
   client.stream?.reset();
   w.clock.pass(100);
-  expect([server.closed, w.events]).toEqual([RESET, []]);
+  server.stream?.resume();
+  w.clock.pass(100);
+  expect([server.text, server.closed, w.events]).toEqual(["unread", RESET, []]);
+});
+
+test("an urgent mark counts from the next byte that a paused reader gets", () => {
+  const w = streamWorld(5);
+  const { client, server } = connectTcp(w);
+  const marks: number[] = [];
+  Object.assign(server, { onUrgent: (_: unknown, afterBytes: number) => marks.push(afterBytes) });
+  client.send("read");
+  w.clock.pass(100);
+  server.stream?.pause();
+  client.send("unread");
+  for (const afterBytes of [2, 2 ** 33, -7]) client.stream?.markUrgent?.(afterBytes);
+  w.clock.pass(100);
+  expect(marks).toEqual([8, 2 ** 33 + 6]);
 });
 
 test.each(["", "last bytes"])(
