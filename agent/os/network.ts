@@ -11,8 +11,11 @@ import type {
 } from "../base/net/net.ts";
 import { err, type Result } from "../base/result.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
-import { connectTcp, connectUnix } from "./loop/socket.ts";
+import { connectUnix } from "./loop/socket.ts";
+import { acceptQueueAt } from "./netlink/socket-owner.ts";
 import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "./sys/marks.ts";
+import { probeUnix, resetIfConnected } from "./tcp/local-probe.ts";
+import { connectFrom } from "./tcp/privileged-port.ts";
 import { OwnSources } from "./tcp/source-address.ts";
 import { SCRATCH_END, TcpStream } from "./tcp/tcp.ts";
 import type { AppDials } from "./tcp/transparent-dial.ts";
@@ -57,12 +60,34 @@ export class OsNetwork implements Network {
   dial(target: DialTarget, handler: StreamHandler): Stream {
     if (target.is === "mesh") return this.#mesh.dial(target, handler);
     const { tls } = target;
-    if (tls !== undefined && target.isProbe === undefined)
-      return this.#tlsOriginator.dial({ ...target, tls }, handler);
+    if (target.isProbe) return this.#probe(target, handler);
+    if (tls !== undefined) return this.#tlsOriginator.dial({ ...target, tls }, handler);
+    return this.#streamOf(this.#connect(target), target, handler);
+  }
+
+  #probe(target: PlainTarget, handler: StreamHandler): Stream {
+    const loop = this.#loop;
+    const { address, from, isPublished } = target;
+    if (address.startsWith(UNIX))
+      return this.#settled(target, handler, probeUnix(loop, address.slice(UNIX.length)));
+    // The listener of a published port may be a proxy, which outlives the container's server.
+    const queue = from === undefined || isPublished ? undefined : acceptQueueAt(loop, target);
+    // The kernel ignores a SYN while the queue is full.
+    if (queue !== undefined)
+      return this.#settled(target, handler, queue === "full" ? "ETIMEDOUT" : undefined);
     const fd = this.#connect(target);
-    if (fd.ok) return new TcpStream(this.#loop, fd.value, handler, target, true);
+    if (fd.ok && resetIfConnected(loop, fd.value)) return this.#settled(target, handler);
+    return this.#streamOf(fd, target, handler);
+  }
+
+  #streamOf(fd: Result<number, string>, target: PlainTarget, handler: StreamHandler): Stream {
+    if (!fd.ok) return this.#settled(target, handler, fd.error);
+    return new TcpStream(this.#loop, fd.value, handler, target, true);
+  }
+
+  #settled(target: PlainTarget, handler: StreamHandler, failure?: string): Stream {
     const stream = new UnopenedStream(handler, target);
-    this.#loop.again({ onReady: () => stream.fail(fd.error) });
+    this.#loop.again({ onReady: () => stream.report(failure) });
     return stream;
   }
 
@@ -83,21 +108,19 @@ export class OsNetwork implements Network {
   }
 
   #connect(target: PlainTarget): Result<number, string> {
-    const { address, port, source, from, fromPort = 0, isPublished } = target;
+    const { address, from, fromPort = 0, isPublished, isPrivileged } = target;
     if (address.startsWith(UNIX)) return connectUnix(this.#loop, address.slice(UNIX.length));
-    if (from === undefined)
-      return connectTcp(this.#loop, address, port, this.#sources.find(source, address), target);
+    if (from === undefined) return connectFrom(this.#loop, target, this.#sources.of(target));
     const mark = target.isNeighbour ? NEIGHBOUR_MARK : isPublished ? PUBLISHED_MARK : APP_MARK;
     const seen = this.#apps.from(from, fromPort, address, mark);
     if (seen === undefined) return err("EADDRNOTAVAIL");
-    const fd = connectTcp(this.#loop, address, port, seen, target);
-    // The kernel still has the previous connection from that port.
-    const isPortInUse = !fd.ok && (seen.port ?? 0) > 0 && /^EADDR/.test(fd.error);
-    return isPortInUse ? connectTcp(this.#loop, address, port, { ...seen, port: 0 }, target) : fd;
+    // The reserved address stands for all clients, so it carries no privilege of one.
+    const keepsPrivilege = isPrivileged === true && seen.address === from;
+    return connectFrom(this.#loop, target, keepsPrivilege ? { ...seen, isPrivileged } : seen);
   }
 }
 
-/** A dial that failed immediately. The failure is reported after dial() has returned. */
+/** A dial that failed, or a probe that succeeded, within dial(). It reports that afterwards. */
 class UnopenedStream implements Stream {
   handler: StreamHandler;
   readonly mesh = undefined;
@@ -111,10 +134,11 @@ class UnopenedStream implements Stream {
     this.peerAddress = target.address;
     this.peerPort = target.port;
   }
-  fail(code: string): void {
+  report(code: string | undefined): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    this.handler.onClose(this, { is: "connect_failed", code });
+    if (code === undefined) this.handler.onOpen(this);
+    else this.handler.onClose(this, { is: "connect_failed", code });
   }
   write(): number {
     return 0;

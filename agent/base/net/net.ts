@@ -52,6 +52,11 @@ export interface Stream {
    * the arena: an event's bytes or Network.scratch.
    */
   write(bytes: Uint8Array, start: number, end: number): number;
+  /**
+   * Makes one byte urgent (MSG_OOB): the one that write() accepts after `afterBytes` others. As in
+   * TCP, a later mark replaces a pending one. Absent on transports without urgent data.
+   */
+  markUrgent?(afterBytes: number): void;
   /** Stops onData and onEnd until resume(). Events stop at once, also for bytes already read. */
   pause(): void;
   /** onData never runs inside this call. */
@@ -89,6 +94,8 @@ export interface Stream {
    * That agent may then try another endpoint (ADR 99).
    */
   resetUnprocessed?(): void;
+  /** On a MuxStream: see MeshTarget. */
+  readonly isOnlyEndpoint?: boolean;
   /** On an accepted MuxStream: reports the same for the current request, before its error response. */
   markUnprocessed?(): void;
   /** On a dialled MuxStream: the peer has made one of these two reports. */
@@ -172,6 +179,11 @@ export interface StreamHandler {
    */
   onOpen(stream: Stream): void;
   onData(stream: Stream, bytes: Uint8Array, start: number, end: number): void;
+  /**
+   * The byte that onData() delivers after `afterBytes` others is urgent. Also called while paused.
+   * Without this method, a socket discards that byte, as it does for an app that ignores MSG_OOB.
+   */
+  onUrgent?(stream: Stream, afterBytes: number): void;
   /** write() may accept more bytes. May be spurious. */
   onWritable(stream: Stream): void;
   /**
@@ -269,6 +281,11 @@ export interface KeepaliveTimes {
  */
 export const KEEPALIVE_DEFAULTS = { idleSeconds: 15, intervalSeconds: 15, probes: 59 } as const;
 
+/** Binding a port up to this one needs CAP_NET_BIND_SERVICE (ip(7)). */
+export const PRIVILEGED_PORT_MAX = 1_023;
+
+export const isPrivilegedPort = (port: number): boolean => port > 0 && port <= PRIVILEGED_PORT_MAX;
+
 export interface PlainTarget {
   readonly is: "plain";
   readonly address: string;
@@ -282,6 +299,8 @@ export interface PlainTarget {
    * host cannot spare a port for each client.
    */
   readonly fromPort?: number | undefined;
+  /** The client used a privileged source port, so this connection needs one too. */
+  readonly isPrivileged?: boolean;
   /** The port may be a container's published port. */
   readonly isPublished?: true | undefined;
   /** The client may be a container on the same bridge. */
@@ -324,6 +343,8 @@ export interface MeshTarget {
   readonly port: number;
   /** As PlainTarget.source. */
   readonly source?: string | undefined;
+  /** As PlainTarget.isPrivileged. The peer sees it in the source port of the session. */
+  readonly isPrivileged?: boolean;
   /** SPIFFE ID of the certificate to present. This agent must hold it. */
   readonly as: string;
   /** Empty: no SNI is sent. */
@@ -343,6 +364,8 @@ export interface MeshTarget {
   readonly crossNetwork?: CrossNetworkHost | undefined;
   /** The DestinationRule's fields over the MeshConfig's. Absent: neither sets any. */
   readonly keepalive?: KeepaliveTimes | undefined;
+  /** The client cannot fail over, so the peer keeps waiting for an app that is slow to accept. */
+  readonly isOnlyEndpoint?: boolean;
   /** The id of a bulk transfer that shares its connection with no other stream. */
   readonly dedicatedTo?: string | undefined;
 }

@@ -16,9 +16,11 @@ import {
   SO_KEEPALIVE,
   SO_LINGER,
   SO_MARK,
+  SO_OOBINLINE,
   SO_ORIGINAL_DST,
   SO_REUSEADDR,
   SO_REUSEPORT,
+  SO_SNDBUFFORCE,
   SOCK_DGRAM,
   SOCK_FLAGS,
   SOCK_STREAM,
@@ -30,9 +32,11 @@ import {
   TCP_KEEPIDLE,
   TCP_KEEPINTVL,
   TCP_NODELAY,
+  TCP_NOTSENT_LOWAT,
   TCP_QUICKACK,
   TCP_USER_TIMEOUT,
 } from "../sys/libc.ts";
+import { APP_MARK, PROBE_BIT } from "../sys/marks.ts";
 import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "./address.ts";
 import { ARGUMENTS_AT, type Loop } from "./loop.ts";
 
@@ -58,6 +62,11 @@ export const setTransparent = (loop: Loop, fd: number, isIpv6: boolean): boolean
   setOption(loop, fd, isIpv6 ? SOL_IPV6 : SOL_IP, isIpv6 ? IPV6_TRANSPARENT : IP_TRANSPARENT, 1) ===
   0;
 
+/** See agent/os/tcp/urgent-data.ts. Accepted sockets inherit it. */
+export function setUrgentInline(loop: Loop, fd: number): void {
+  setOption(loop, fd, SOL_SOCKET, SO_OOBINLINE, 1);
+}
+
 export function setNoDelay(loop: Loop, fd: number): void {
   setOption(loop, fd, SOL_TCP, TCP_NODELAY, 1);
 }
@@ -71,6 +80,12 @@ export function setLiveness(loop: Loop, fd: number, userTimeoutMs: number): void
   setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, 1);
   setOption(loop, fd, SOL_TCP, TCP_KEEPINTVL, 1);
   setOption(loop, fd, SOL_TCP, TCP_USER_TIMEOUT, userTimeoutMs); // overrides TCP_KEEPCNT
+}
+
+/** Makes a blocked socket writable. Needs CAP_NET_ADMIN. */
+export function liftSendLimit(loop: Loop, fd: number): void {
+  setOption(loop, fd, SOL_TCP, TCP_NOTSENT_LOWAT, 1 << 29);
+  setOption(loop, fd, SOL_SOCKET, SO_SNDBUFFORCE, 1 << 29);
 }
 
 /** close() will send RST. */
@@ -131,6 +146,8 @@ export interface DialFrom {
   readonly address: string;
   /** 0 and undefined: any. */
   readonly port?: number;
+  /** See connectFrom(). */
+  readonly isPrivileged?: boolean;
   /**
    * The address is not this host's. Packets go only over loopback, and replies must be routed back
    * to this socket.
@@ -161,15 +178,14 @@ export function connectTcp(
   const fd = libc.socket(family, SOCK_STREAM | SOCK_FLAGS, 0);
   if (fd < 0) return err(errnoName(loop.errno()));
   setNoDelay(loop, fd);
-  // For a probe, TCP_QUICKACK below delays the handshake's last ACK by up to 200 ms. The reset
-  // comes first, so the app never sees the connection.
+  setUrgentInline(loop, fd);
   if (keepalive !== undefined) setProbes(loop, fd, keepalive);
-  if (isProbe) setOption(loop, fd, SOL_TCP, TCP_QUICKACK, 0);
   if (from !== undefined) {
     bindLate(loop, fd, family === AF_INET6, from);
     const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, from.address, from.port ?? 0);
     if (libc.bind(fd, loop.at(SOCKADDR_AT), length) !== 0) return closeWithErrno(loop, fd);
   }
+  if (isProbe) withholdAck(loop, fd, from?.mark);
   const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, address, port);
   if (length === 0) {
     libc.close(fd);
@@ -181,14 +197,27 @@ export function connectTcp(
 }
 
 /**
- * Connects to a unix socket (unix(7)), or fails immediately: `EAGAIN` if the app's backlog is full.
- * `@NAME` is an abstract socket.
+ * Keeps a probe out of the server's accept queue. The kernel delays the handshake's last ACK by up
+ * to 200 ms, and the rules drop it if the thread has not sent its reset by then.
  */
-export function connectUnix(loop: Loop, path: string): Result<number, string> {
+function withholdAck(loop: Loop, fd: number, mark = 0): void {
+  setOption(loop, fd, SOL_TCP, TCP_QUICKACK, 0);
+  // A routing rule needs exactly APP_MARK. Such apps are normally found in the socket table.
+  if (mark !== APP_MARK) setOption(loop, fd, SOL_SOCKET, SO_MARK, mark | PROBE_BIT);
+}
+
+/**
+ * Connects to a unix socket (unix(7)), or fails immediately: `EAGAIN` if the app's backlog is full.
+ * `@NAME` is an abstract socket. A failure closes the socket, also a `given` one.
+ */
+export function connectUnix(loop: Loop, path: string, given?: number): Result<number, string> {
   const { libc, arena } = loop;
   const name = Buffer.from(path.startsWith("@") ? `\0${path.slice(1)}` : path);
-  if (name.length > UNIX_PATH_MAX) return err("ENAMETOOLONG");
-  const fd = libc.socket(AF_UNIX, SOCK_STREAM | SOCK_FLAGS, 0);
+  if (name.length > UNIX_PATH_MAX) {
+    if (given !== undefined) libc.close(given);
+    return err("ENAMETOOLONG");
+  }
+  const fd = given ?? libc.socket(AF_UNIX, SOCK_STREAM | SOCK_FLAGS, 0);
   if (fd < 0) return err(errnoName(loop.errno()));
   arena.bytes.fill(0, SOCKADDR_AT, SOCKADDR_AT + 2 + UNIX_PATH_MAX + 1);
   arena.bytes[SOCKADDR_AT] = AF_UNIX;

@@ -58,6 +58,7 @@ export const SOCK_RAW = 3;
 /** SOCK_NONBLOCK | SOCK_CLOEXEC */
 export const SOCK_FLAGS = 0x800 | 0x8_0000;
 export const SOCK_CLOEXEC = 0x8_0000;
+export const MSG_OOB = 1;
 export const MSG_DONTWAIT = 0x40;
 export const F_SETFD = 2;
 export const FD_CLOEXEC = 1;
@@ -76,8 +77,11 @@ export const SO_REUSEADDR = 2;
 export const SO_ERROR = 4;
 export const SO_RCVBUF = 8;
 export const SO_KEEPALIVE = 9;
+export const SO_OOBINLINE = 10;
 export const SO_LINGER = 13;
 export const SO_REUSEPORT = 15;
+export const SO_SNDBUFFORCE = 32;
+export const SO_RCVBUFFORCE = 33;
 export const SO_MARK = 36;
 export const SO_BINDTODEVICE = 25;
 export const SO_SNDTIMEO = 21;
@@ -107,6 +111,7 @@ export const SCHED_BATCH = 3;
 export const EPOLL_CTL_ADD = 1;
 export const EPOLL_CTL_DEL = 2;
 export const EPOLLIN = 1;
+export const EPOLLPRI = 2;
 export const EPOLLOUT = 4;
 export const EPOLLERR = 8;
 export const EPOLLHUP = 16;
@@ -133,6 +138,7 @@ const NAMES: { readonly [code: number]: string } = {
   103: "ECONNABORTED",
   104: "ECONNRESET",
   105: "ENOBUFS",
+  106: "EISCONN",
   110: "ETIMEDOUT",
   111: "ECONNREFUSED",
   113: "EHOSTUNREACH",

@@ -11,9 +11,8 @@ export type PortRange = readonly [first: number, last: number];
  *   endpoints  the mesh endpoints
  *   dns        the resolvers; entries expire unless the agent renews them
  *   callers    clients on whose behalf the agent recently sent datagrams to apps; filled by the rules
- *   up         destinations that had a listener within the last second; filled by the rules
  */
-export type SetName = "endpoints" | "dns" | "clients" | "up";
+export type SetName = "endpoints" | "dns" | "clients";
 
 /**
  * Kernel sets of source networks (/24 for IPv4, /64 for IPv6), filled by the rules. They record
@@ -37,6 +36,8 @@ export type Match =
   | { readonly is: "opens" }
   /** A listener's reply. */
   | { readonly is: "synack" }
+  /** Neither a SYN nor a reset. */
+  | { readonly is: "mid_connection" }
   /** A mid-connection packet without a conntrack entry. */
   | { readonly is: "unknown_flow" }
   /** A mid-connection packet, unless conntrack has seen packets in both directions. */
@@ -123,11 +124,7 @@ export type Verdict =
   | { readonly is: "reset" }
   | { readonly is: "unreachable" }
   /** Queues the packet for the agent's verdict, if an agent is running. */
-  | { readonly is: "hold" }
-  /**
-   * Adds the destination to the set `up` for one second. Evaluation continues with the next rule.
-   */
-  | { readonly is: "note_up" };
+  | { readonly is: "hold" };
 
 export interface Rule {
   readonly matches: readonly Match[];
@@ -175,6 +172,7 @@ export type ChainName =
   | "published_local"
   | "published_masq"
   | "nfqueue"
+  | "connect_probe"
   | "nfqueue_out"
   | "nfqueue_in"
   | "nfqueue_containers"

@@ -19,6 +19,7 @@ import {
   FRAME,
   type Frame,
   type FrameKind,
+  ONLY_ENDPOINT,
   type Resume,
   readResume,
   readSecret,
@@ -38,6 +39,7 @@ import { SessionPing } from "./session-ping.ts";
 import { SessionWindow, shareOf } from "./session-window.ts";
 import { requestReplacement } from "./silent-session.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";
+import { receiveUrgent } from "./urgent.ts";
 
 /**
  * Maximum concurrent streams, and new streams in one read. A stream that is reset at once has still
@@ -404,18 +406,30 @@ export class MuxSession implements StreamHandler, FrameEvents {
     const word = length === WORD_BYTES ? readWord(bytes, at) : 0;
     let isValid: boolean;
     if (id === 0) isValid = this.#onSessionFrame(kind, bytes, at);
-    else if (kind === FRAME.open) isValid = this.#onPeerOpen(id, STREAM_TYPES[word]);
+    else if (kind === FRAME.open) isValid = this.#onPeerOpen(id, word);
     else if (kind === FRAME.resume) isValid = this.#onPeerResume(id, readResume(bytes, at));
     else if (kind === FRAME.replace)
       isValid = this.#onPeerResume(id, replaceRequest(readSecret(bytes, at)));
-    else if (kind === FRAME.timing)
-      isValid =
-        this.#streams.get(id)?.onTiming(readTiming(bytes, at)) ?? this.#onFrameOfClosed(kind, id);
-    else isValid = this.#streams.get(id)?.onFrame(kind, word) ?? this.#onFrameOfClosed(kind, id);
+    else isValid = this.#onStreamFrame(kind, id, word, bytes, at);
     if (!isValid) this.reset("EPROTO");
   }
 
   // The methods below return false on a protocol error.
+
+  #onStreamFrame(
+    kind: FrameKind,
+    id: number,
+    word: number,
+    bytes: Uint8Array,
+    at: number,
+  ): boolean {
+    const stream = this.#streams.get(id);
+    if (stream === undefined) return this.#onFrameOfClosed(kind, id);
+    if (kind === FRAME.urgent) return receiveUrgent(stream, bytes, at);
+    return kind === FRAME.timing
+      ? stream.onTiming(readTiming(bytes, at))
+      : stream.onFrame(kind, word);
+  }
 
   #onFrameOfClosed(kind: FrameKind, id: number): boolean {
     const needsReset = kind === FRAME.data || kind === FRAME.pause || kind === FRAME.isolate;
@@ -430,10 +444,11 @@ export class MuxSession implements StreamHandler, FrameEvents {
   }
 
   #onPeerResume(id: number, resume: Resume | undefined): boolean {
-    return this.#onPeerOpen(id, resume?.type, resume);
+    return resume !== undefined && this.#onPeerOpen(id, STREAM_TYPES.indexOf(resume.type), resume);
   }
 
-  #onPeerOpen(id: number, type: StreamType | undefined, resume?: Resume): boolean {
+  #onPeerOpen(id: number, word: number, resume?: Resume): boolean {
+    const type = STREAM_TYPES[word & ~ONLY_ENDPOINT];
     if (type === undefined || id <= this.lastId || this.retirement === "retired") return false;
     this.lastId = id;
     if (this.#streams.size >= STREAMS_MAX || ++this.#opensInRead > STREAMS_MAX) {
@@ -443,6 +458,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     const stream = new MuxStream(type, this.#deps, IGNORE, true);
     stream.attach(this, id);
     stream.resumeRequest = resume;
+    stream.isOnlyEndpoint = (word & ONLY_ENDPOINT) !== 0;
     this.#streams.set(id, stream);
     if (resume !== undefined) stream.receiver.credit = 0;
     else if (type === "tcp") stream.sendFrame(FRAME.accept);

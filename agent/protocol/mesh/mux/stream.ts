@@ -19,6 +19,7 @@ import type { MovedLink } from "../../../base/net/relay-state.ts";
 import {
   FRAME,
   type FrameKind,
+  ONLY_ENDPOINT,
   type Resume,
   resumeIdOf,
   STREAM_TYPES,
@@ -33,6 +34,7 @@ import { Receiver, type ReceiverDeps } from "./receiver.ts";
 import { Resumption, type ResumptionDeps, type SessionEnd } from "./resumption.ts";
 import type { SessionPing } from "./session-ping.ts";
 import type { SessionWindow } from "./session-window.ts";
+import { sendUrgent } from "./urgent.ts";
 
 export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
   /** Called if a TCP stream fails because its session has ended. */
@@ -82,8 +84,10 @@ export class MuxStream implements Stream {
   isSessionGone = false;
   isUnprocessed = false;
   isAppReset = false;
+  isOnlyEndpoint = false;
   awaitsPong = false;
   wantsTiming = false;
+  urgentOffset: number | undefined;
   timing: PhaseDurations | undefined;
   mesh: MeshPeer | undefined;
   peerAddress = "";
@@ -173,6 +177,16 @@ export class MuxStream implements Stream {
 
   markUnprocessed(): void {
     this.sendFrame(FRAME.unprocessed);
+  }
+
+  markUrgent(afterBytes: number): void {
+    this.urgentOffset = this.sent + afterBytes;
+    sendUrgent(this);
+  }
+
+  /** Call it in a new session, before any data. */
+  repeatUrgent(): void {
+    sendUrgent(this);
   }
 
   markAppReset(): void {
@@ -330,16 +344,16 @@ export class MuxStream implements Stream {
   }
 
   /**
-   * A TCP stream drops its unread bytes as a socket does, unless their end has arrived. A write
+   * A TCP stream drops its unread bytes, unless their end or the peer's reset has arrived. A write
    * fails even then, because a program that is blocked in it would never read them.
    */
-  fail(code: string): void {
+  fail(code: string, isPeerReset = false): void {
     const { end, bufferedBytes } = this.receiver;
     this.detach();
     const isBlocked =
       this.ownEnd === "none" && (this.#isWriteBlocked || this.isSuspended || this.awaitsPong);
     const delivers = this.isOpaque
-      ? end === "pending" && !isBlocked
+      ? (end === "pending" || (isPeerReset && this.receiver.isBuffering)) && !isBlocked
       : end === "pending" || bufferedBytes > 0;
     // A revoked peer's buffered requests must not reach the application.
     if (delivers && code !== "EKEYREVOKED") this.#pendingError = code;
@@ -360,8 +374,9 @@ export class MuxStream implements Stream {
     if (this.#state !== "queued" || session !== this.#session) return;
     this.#state = "awaiting";
     this.#copyPeer(session);
+    const flags = this.isOnlyEndpoint ? ONLY_ENDPOINT : 0;
     const request = this.resumeRequest;
-    if (request === undefined) this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type));
+    if (request === undefined) this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type) | flags);
     else if (request.id !== undefined) this.sendFrame(FRAME.resume, writeResume(request));
     else this.sendFrame(FRAME.replace, Buffer.from(request.lostSession ?? "", "hex"));
     if (this.type !== "tcp") this.#opened();
@@ -515,7 +530,7 @@ export class MuxStream implements Stream {
   #onReset(): void {
     if (this.#resumption?.onReset() === true) return;
     const isUnprocessed = this.type === "tcp" && this.isUnprocessed && this.receiver.received === 0;
-    this.fail(isUnprocessed ? UNPROCESSED : "ECONNRESET");
+    this.fail(isUnprocessed ? UNPROCESSED : "ECONNRESET", !isUnprocessed);
   }
 
   #sendPong(): void {
