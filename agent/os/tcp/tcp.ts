@@ -19,6 +19,7 @@ import {
   type MovedSocket,
   NO_BYTES,
 } from "../../base/net/relay-state.ts";
+import { BUFFER_BYTES_MIN } from "../../base/net/window-budget.ts";
 import { BATCHED_BYTES_MAX, type Receiver, type Sender, SLOT_BYTES } from "../loop/io-batch.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, SCRATCH_BYTES, type Watcher } from "../loop/loop.ts";
 import {
@@ -30,7 +31,13 @@ import {
   unackedBytes,
   unreadBytes,
 } from "../loop/shared-socket.ts";
-import { liftSendLimit, localEndText, setResetOnClose, takeError } from "../loop/socket.ts";
+import {
+  liftSendLimit,
+  localEndText,
+  setOption,
+  setResetOnClose,
+  takeError,
+} from "../loop/socket.ts";
 import { NOT_RUN } from "../loop/uring.ts";
 import {
   EAGAIN,
@@ -44,6 +51,8 @@ import {
   MSG_NOSIGNAL,
   MSG_OOB,
   SHUT_WR,
+  SOL_TCP,
+  TCP_NOTSENT_LOWAT,
 } from "../sys/libc.ts";
 import { nextInput } from "./urgent-data.ts";
 
@@ -52,6 +61,11 @@ import { nextInput } from "./urgent-data.ts";
  * headers of frames and TLS records, it fits into one 64 KiB segment of the kernel.
  */
 const READ_BYTES = 64_000;
+/**
+ * A transfer may queue this many reads in the kernel. Linux would allow each stalled reader 4 MiB, and
+ * a few hundred of them would exhaust the TCP memory of the whole host.
+ */
+const UNSENT_READS_MAX = 8;
 /** Maximum consecutive reads of one socket before other sockets and the runtime are served. */
 const READS_MAX = 4;
 /** How long unsent bytes may linger after close(). */
@@ -81,6 +95,8 @@ interface RareState {
   sendError: number;
   /** endWrite() was called. FIN follows once everything is sent. */
   isEnding: boolean;
+  /** TCP_NOTSENT_LOWAT, or 0. */
+  unsentBytesMax: number;
   /** The peer has sent urgent data, so a short read no longer shows an empty queue. */
   hasReceivedUrgent: boolean;
   /** The number of bytes to write before an urgent one. */
@@ -271,8 +287,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   /** Returns whether there may be more to read. */
   #readOnce(): boolean {
-    const { libc, arena } = this.#loop;
-    const count = libc.recv(this.fd, arena.base + RECEIVE_AT, READ_BYTES, 0);
+    const { libc, arena, budget } = this.#loop;
+    const bytesMax = Math.min(READ_BYTES, budget.bufferBytesMax);
+    const count = libc.recv(this.fd, arena.base + RECEIVE_AT, bytesMax, 0);
     if (count <= 0) {
       this.#onEmptyRead(count === 0 ? 0 : this.#loop.errno());
       return false;
@@ -281,7 +298,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     // A short read empties the queue, and later data causes a new edge. The exceptions are a FIN
     // that came with the data, and a failed write to report after all reads. The flag is set before
     // delivery, because the handler may read it.
-    const isMore = count === READ_BYTES || this.#peerEnd !== "none" || this.#writing === "failed";
+    const isMore = count === bytesMax || this.#peerEnd !== "none" || this.#writing === "failed";
     this.#isReadable &&= isMore || this.#rare?.hasReceivedUrgent === true;
     this.#deliver(RECEIVE_AT, count);
     return this.#isReadable;
@@ -376,7 +393,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     }
     const { batch } = this.#loop;
     const isQueued = this.#writing === "queued";
-    if (batch !== undefined && end - start <= BATCHED_BYTES_MAX) {
+    // The rest of a batched write would wait outside the budget.
+    const isTransfer = end - start >= BUFFER_BYTES_MIN / 2 && this.#limitUnsent(end - start);
+    if (batch !== undefined && end - start <= BATCHED_BYTES_MAX && !isTransfer) {
       if (batch.queue(this, isQueued, bytes, start, end)) {
         this.#writing = "queued";
         return end - start;
@@ -384,6 +403,17 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     } else if (!isQueued) return this.#writeAlone(bytes, start, end);
     batch?.run();
     return this.#write(bytes, start, end); // the batch is empty now, so this succeeds unless the stream became blocked
+  }
+
+  /** Returns false, and does nothing, for a write that is small for the current budget. */
+  #limitUnsent(writeBytes: number): boolean {
+    const { bufferBytesMax } = this.#loop.budget;
+    if (writeBytes < bufferBytesMax / 4) return false;
+    const bytes = UNSENT_READS_MAX * bufferBytesMax;
+    if (bytes !== this.#rareState.unsentBytesMax)
+      setOption(this.#loop, this.fd, SOL_TCP, TCP_NOTSENT_LOWAT, bytes);
+    this.#rareState.unsentBytesMax = bytes;
+    return true;
   }
 
   onSent(at: number, length: number, result: number): void {
@@ -465,6 +495,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       undelivered: undefined,
       sendError: 0,
       isEnding: false,
+      unsentBytesMax: 0,
       hasReceivedUrgent: false,
       bytesBeforeUrgent: undefined,
       closeMode: "plain",
