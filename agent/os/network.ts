@@ -86,7 +86,13 @@ export class OsNetwork implements Network {
     const { address, port, source, from, fromPort = 0, isPublished } = target;
     if (address.startsWith(UNIX)) return connectUnix(this.#loop, address.slice(UNIX.length));
     if (from === undefined)
-      return connectTcp(this.#loop, address, port, this.#sources.find(source, address), target);
+      return connectTcp(
+        this.#loop,
+        address,
+        port,
+        this.#sources.find(source, address),
+        withKeepalive(target),
+      );
     const mark = target.isNeighbour ? NEIGHBOUR_MARK : isPublished ? PUBLISHED_MARK : APP_MARK;
     const seen = this.#apps.from(from, fromPort, address, mark);
     if (seen === undefined) return err("EADDRNOTAVAIL");
@@ -96,6 +102,10 @@ export class OsNetwork implements Network {
     return isPortInUse ? connectTcp(this.#loop, address, port, { ...seen, port: 0 }, target) : fd;
   }
 }
+
+/** The client's own keepalive ends at the agent, so a connection to another host always has one. */
+const withKeepalive = (target: PlainTarget): PlainTarget =>
+  target.isProbe ? target : { ...target, keepalive: target.keepalive ?? {} };
 
 /** A dial that failed immediately. The failure is reported after dial() has returned. */
 class UnopenedStream implements Stream {

@@ -326,6 +326,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const assembly = new SnapshotAssembly();
   const serve = (snapshot: Snapshot): void => {
     loop.events = Number.POSITIVE_INFINITY; // triggers a collection: the previous snapshot is garbage now
+    loop.keepalive = snapshot.keepalive;
     modules.update(snapshot);
     plane.swap(snapshot);
     telemetry.update(snapshot);

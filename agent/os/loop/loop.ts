@@ -5,6 +5,7 @@
 // iteration of its loop.
 
 import type { Clock } from "../../base/clock.ts";
+import type { KeepaliveTimes } from "../../base/net/net.ts";
 import { TimerWheel } from "../../base/timer-wheel.ts";
 import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
 import {
@@ -172,6 +173,8 @@ export class Loop implements Clock {
    * them here.
    */
   messages = 0;
+  /** The MeshConfig's `tcpKeepalive`, for new connections. */
+  keepalive: KeepaliveTimes | undefined;
   onIdle: () => void = () => {};
   upkeep: Upkeep | undefined;
   /**

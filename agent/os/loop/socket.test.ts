@@ -34,7 +34,7 @@ function optionsOf(fd: number): number[] {
   });
 }
 
-test("a dialled socket uses the configured keepalive, and none by default", () => {
+test("a dialled socket takes each keepalive field from its target, the mesh or the defaults", () => {
   const listener = listenTcp(loop, "127.0.0.1", 0);
   if (!listener.ok) throw new Error(listener.error);
   const { port } = localEnd(loop, listener.value);
@@ -45,9 +45,11 @@ test("a dialled socket uses the configured keepalive, and none by default", () =
     loop.libc.close(fd.value);
     return found;
   };
-  const [isOn, ...asTheHostHasIt] = dialled(undefined);
+  const [isOn] = dialled(undefined);
   expect(isOn).toBe(0);
-  expect(dialled({})).toEqual([1, ...asTheHostHasIt]);
+  expect(dialled({})).toEqual([1, 15, 15, 59]);
+  loop.keepalive = { idleSeconds: 40, probes: 3 };
+  expect(dialled({ probes: 4 })).toEqual([1, 40, 15, 4]);
   expect(dialled({ idleSeconds: 90, intervalSeconds: 7, probes: 5 })).toEqual([1, 90, 7, 5]);
   loop.libc.close(listener.value);
 });

@@ -1,6 +1,12 @@
 // Thin libc wrappers that open, configure and query sockets, using the loop's arena. Failures are
 // errno names. Streams are in agent/os/tcp/tcp.ts.
-import type { KeepaliveTimes, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
+import { isLoopback } from "../../base/net/ip-text.ts";
+import {
+  KEEPALIVE_DEFAULTS,
+  type KeepaliveTimes,
+  type OriginalDestination,
+  type PlainTarget,
+} from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import {
   AF_INET,
@@ -91,30 +97,17 @@ export function setResetOnClose(loop: Loop, fd: number): void {
 
 /**
  * Conntrack drops an idle connection, and with it the redirect, after five days or the configured
- * timeout. Periodic keepalive probes prevent that. A client that does not respond for ten hours,
- * such as a sleeping laptop, is disconnected.
+ * timeout. Rare probes prevent that. A client on this host cannot vanish, so it needs no more.
  */
-const PROBE_EVERY_SECONDS = 300;
-const PROBES_MAX = 127;
+const LOCAL_CLIENT_KEEPALIVE = { idleSeconds: 300, intervalSeconds: 300, probes: 127 };
 
-/** Enables TCP keepalive on a dialled socket. Absent fields keep the host's settings. */
-export function setProbes(
-  loop: Loop,
-  fd: number,
-  { idleSeconds, intervalSeconds, probes }: KeepaliveTimes,
-): void {
+/** Enables TCP keepalive. Absent fields use the mesh-wide setting, and then the defaults. */
+export function setProbes(loop: Loop, fd: number, own?: KeepaliveTimes): void {
+  const times = { ...KEEPALIVE_DEFAULTS, ...loop.keepalive, ...own };
   setOption(loop, fd, SOL_SOCKET, SO_KEEPALIVE, 1);
-  if (idleSeconds !== undefined) setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, idleSeconds);
-  if (intervalSeconds !== undefined) setOption(loop, fd, SOL_TCP, TCP_KEEPINTVL, intervalSeconds);
-  if (probes !== undefined) setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, probes);
-}
-
-/** Accepted sockets inherit these options. */
-function setKeepalive(loop: Loop, fd: number): void {
-  setOption(loop, fd, SOL_SOCKET, SO_KEEPALIVE, 1);
-  setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, PROBE_EVERY_SECONDS);
-  setOption(loop, fd, SOL_TCP, TCP_KEEPINTVL, PROBE_EVERY_SECONDS);
-  setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, PROBES_MAX);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, times.idleSeconds);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPINTVL, times.intervalSeconds);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, times.probes);
 }
 
 /** Opens a listening TCP socket shared by all threads (SO_REUSEPORT). `::` also accepts IPv4. */
@@ -125,7 +118,8 @@ export function listenTcp(loop: Loop, address: string, port: number): Result<num
   if (fd < 0) return err(errnoName(loop.errno()));
   setOption(loop, fd, SOL_SOCKET, SO_REUSEADDR, 1);
   setOption(loop, fd, SOL_SOCKET, SO_REUSEPORT, 1);
-  setKeepalive(loop, fd);
+  // Accepted sockets inherit this, so the defaults cost them no system call.
+  setProbes(loop, fd, isLoopback(address) ? LOCAL_CLIENT_KEEPALIVE : KEEPALIVE_DEFAULTS);
   if (length === 28) setOption(loop, fd, SOL_IPV6, IPV6_V6ONLY, address === "::" ? 0 : 1);
   const isUp =
     loop.libc.bind(fd, loop.at(SOCKADDR_AT), length) === 0 && loop.libc.listen(fd, BACKLOG) === 0;

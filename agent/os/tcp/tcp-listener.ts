@@ -1,5 +1,6 @@
 // TCP listeners on our epoll loop. They accept connections and read each one's original
 // destination.
+import { isLoopback } from "../../base/net/ip-text.ts";
 import { IGNORE, type OriginalDestination } from "../../base/net/net.ts";
 import { CannotListen } from "../loop/listen-error.ts";
 import type { Loop, Watcher } from "../loop/loop.ts";
@@ -12,6 +13,7 @@ import {
   localEnd,
   originalDestination,
   setNoDelay,
+  setProbes,
   setTransparent,
 } from "../loop/socket.ts";
 import { errnoName } from "../sys/libc.ts";
@@ -36,6 +38,7 @@ export class TcpListener implements Watcher {
   exhausted = 0;
 
   readonly #port: number | undefined;
+  readonly #isLocal: boolean;
 
   /**
    * `port` is the listener's own port. Pass it if connections to other ports may arrive
@@ -46,6 +49,7 @@ export class TcpListener implements Watcher {
     this.fd = fd;
     this.#acceptor = acceptor;
     this.#port = port;
+    this.#isLocal = isLoopback(localEnd(loop, fd).address);
     if (port !== undefined) setTransparent(loop, fd, false);
     setNoDelay(loop, fd); // accepted sockets inherit it
     loop.watch(fd, this, "level");
@@ -83,6 +87,7 @@ export class TcpListener implements Watcher {
       own === undefined || own.port === this.#port
         ? originalDestination(this.#loop, fd, peer.address.includes(":"))
         : { ...own, isOwn: true as const };
+    if (this.#loop.keepalive !== undefined && !this.#isLocal) setProbes(this.#loop, fd);
     const stream = new TcpStream(this.#loop, fd, IGNORE, peer, false);
     onStream?.(stream);
     this.#acceptor.onAccept(stream, original);

@@ -169,7 +169,7 @@ export class TlsOriginator {
     open: (socket) => {
       const keepalive = this.#targets.get(socket.data)?.keepalive;
       socket.data.opened(socket);
-      if (keepalive !== undefined) setProbes(this.#loop, socket.fd, keepalive);
+      setProbes(this.#loop, socket.fd, keepalive);
     },
     session: () => {},
     handshake: (socket, _isDone, error) => {

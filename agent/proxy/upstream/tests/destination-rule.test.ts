@@ -478,17 +478,27 @@ test("warmup gradually raises a new endpoint's share", () => {
   expect(shareOf(fast, 25_000)).toBeWithin(31, 36);
 });
 
-test("tcpKeepalive reaches the socket of an endpoint without an agent", () => {
+test("tcpKeepalive reaches an endpoint's socket, and overrides the MeshConfig field by field", () => {
   const policy =
     "{ connectionPool: { tcp: { tcpKeepalive: { time: 90500ms, interval: 75s, probes: 9 } } } }";
   const times = { idleSeconds: 91, intervalSeconds: 75, probes: 9 };
-  for (const [written, keepalive] of [
+  for (const [written, keepalive, meshWide = ""] of [
     [policy, times],
     ["{ connectionPool: { tcp: { tcpKeepalive: {} } } }", {}],
     ["{ connectionPool: { tcp: { tcpKeepalive: { probes: 0 } } } }", {}],
     ["{}", undefined],
+    ["{}", { idleSeconds: 5 }, "tcpKeepalive: { time: 5s }"],
+    [
+      "{ connectionPool: { tcp: { tcpKeepalive: { time: 7s, probes: 0 } } } }",
+      { idleSeconds: 7, probes: 4 },
+      "tcpKeepalive: { time: 5s, probes: 4 }",
+    ],
   ] as const) {
-    const mesh = meshWith(written);
+    const mesh = new DocumentMesh(`${documents(written)}---
+apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec: { ${meshWide} }`);
     const { network } = mesh.client;
     const dialled: unknown[] = [];
     const dial = network.dial.bind(network);
