@@ -86,8 +86,11 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
 
   onDue(): void {
     try {
-      if (this.#connection.pendingHead === this.#awaited)
-        this.#connection.fail(CODE.enhanceYourCalm, "slow_head");
+      if (this.#connection.pendingHead !== this.#awaited) return;
+      // An outage can interrupt any frame, and must not end the open streams.
+      if (this.#connection.streamCount > 0)
+        this.#deadline.set(this.#context.nowMs() + this.#context.config.headerTimeoutMs);
+      else this.#connection.fail(CODE.enhanceYourCalm, "slow_head");
     } catch (error) {
       this.#context.deps.bug(error);
       this.#connection.cut();
