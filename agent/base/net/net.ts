@@ -118,6 +118,11 @@ export interface Stream {
   readonly bytesAtReset?: BytesAtReset | undefined;
   readonly isOpen: boolean;
   /**
+   * On mux and HTTP/2 streams: calls `onAlive`, perhaps at once, when the program at the far end
+   * shows that it runs. A later check replaces this one. A check can be lost, so repeat it.
+   */
+  checkPeer?(onAlive: () => void): void;
+  /**
    * The underlying connection is draining and accepts no new streams. An idle stream should be
    * closed.
    */
@@ -165,6 +170,8 @@ export interface StreamHandler {
    * buffer, of any length, and leaves the arena's receive region to the handler.
    */
   readonly copiesInput?: boolean;
+  /** The stream on the other side of the agent, while both carry the same HTTP request. */
+  readonly partner?: Stream | undefined;
   /**
    * A dialled stream has connected, and a mesh stream has verified its peer's identity. Use
    * `stream` from now on: it may differ from the one that dial() returned.
@@ -180,6 +187,12 @@ export interface StreamHandler {
   onEnd(stream: Stream): void;
   /** Last event. The stream is already closed. */
   onClose(stream: Stream, reason: CloseReason): void;
+}
+
+/** Passes Stream.checkPeer() through the agent. A far end that cannot be checked counts as alive. */
+export function checkPartner({ handler: { partner } }: Stream, onAlive: () => void): void {
+  if (partner?.checkPeer === undefined || !partner.isOpen) onAlive();
+  else partner.checkPeer(onAlive);
 }
 
 export interface MeshPeer {
@@ -297,7 +310,7 @@ export interface PlainTarget {
   readonly via?: MeshTarget | undefined;
   /** For a connection with `tls` or `wireProtocol`: bytes sent first, before either starts. */
   readonly preamble?: Uint8Array | undefined;
-  /** TCP keepalive. Absent: off. */
+  /** Overrides fields of the mesh-wide TCP keepalive. A local app gets none without it. */
   readonly keepalive?: KeepaliveTimes | undefined;
   /**
    * Only checks whether a program listens. The app does not notice a stream that is reset in

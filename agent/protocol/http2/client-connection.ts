@@ -172,6 +172,7 @@ export class ClientConnection extends Http2Connection {
    * elsewhere (RFC 9113 6.8).
    */
   protected override onGoaway(last: number): void {
+    this.pingRelay.onOtherPurpose();
     this.retire();
     for (const id of this.vconns.ids()) {
       if (id <= last) continue;

@@ -36,6 +36,7 @@ import { trailerBlockBytesMax, writeTrailerBlock } from "./from-http1.ts";
 import { NO_TABLE } from "./hpack/encoder.ts";
 import type { FieldList } from "./hpack/field-list.ts";
 import { isWithin } from "./nested-input.ts";
+import { PingRelay } from "./ping-relay.ts";
 import { StreamTable } from "./stream-table.ts";
 import type { Http2Deps } from "./thread-state.ts";
 import { headBytesMax } from "./to-http1.ts";
@@ -61,6 +62,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   readonly receiveWindow: ConnectionWindow;
   readonly #waiting: VirtualConnection[] = [];
   #isWakeDue = false;
+  #pingRelay: PingRelay | undefined;
   /**
    * True if the next header block must announce a dynamic table size of 0. That applies to the
    * first block and after each change of the peer's limit (RFC 9113 4.3.1).
@@ -161,6 +163,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   /** Records that `bytes` of content were sent, where `most` were allowed. */
   sentContent(bytes: number, most: number): void {
     if (bytes < most || bytes >= DRIP_BYTES) this.guard.onProgress();
+    this.#pingRelay?.onContent();
   }
 
   /** Calls the virtual connection's writable() once there may be room. */
@@ -259,6 +262,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.state = "over";
     this.isRetiring = true;
     this.stopReading();
+    this.#pingRelay?.stop();
     this.out.stop();
     this.receiveWindow.close();
     const vconns = this.vconns.values();
@@ -277,6 +281,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   onData(_stream: Stream, bytes: Uint8Array, start: number, end: number): void {
     if (this.state !== "open") return;
     try {
+      this.#pingRelay?.onInput();
       const { stage, nested } = this.deps;
       if (isWithin(stage, bytes, start))
         this.reader.read(nested.copy(bytes, start, end), 0, end - start);
@@ -363,6 +368,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   }
 
   protected override onReset(id: number, code: number): void {
+    this.#pingRelay?.onOtherPurpose();
     const vconn = this.vconns.get(id);
     if (vconn === undefined) {
       this.spendIdle("late_frames");
@@ -403,8 +409,28 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   }
 
   protected override onPing(bytes: Uint8Array, start: number): void {
-    const at = this.out.frame(FRAME.ping, FLAG.ack, 0, 8);
-    for (let i = 0; i < 8; i++) this.out.bytes[at + i] = bytes[start + i] as number;
+    this.pingRelay.onPing(new Uint8Array(bytes.subarray(start, start + 8)));
+  }
+
+  get pingRelay(): PingRelay {
+    this.#pingRelay ??= new PingRelay(
+      {
+        streams: this.vconns,
+        sendAck: (payload) => {
+          const at = this.out.frame(FRAME.ping, FLAG.ack, 0, 8);
+          for (let i = 0; i < 8; i++) this.out.bytes[at + i] = payload[i] as number;
+        },
+        sendEmptySettings: () => this.out.frame(FRAME.settings, 0, 0, 0),
+        expire: (id) =>
+          this.refuseStream(
+            id,
+            this.isServer ? CODE.internalError : CODE.cancel,
+            "keepalive_timeout",
+          ),
+      },
+      this.deps,
+    );
+    return this.#pingRelay;
   }
 
   protected sendPing(): void {

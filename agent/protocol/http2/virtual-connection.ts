@@ -49,6 +49,7 @@ export interface ParentConnection
   readonly mayOpen: boolean;
   readonly peerWindow: number;
   readonly out: FrameWriter;
+  readonly pingRelay: { checkPeer(vconn: VirtualConnection, onAlive: () => void): void };
   sendWindow: number;
   open(vconn: VirtualConnection): number;
   bufferFor(fields: FieldList): { readonly bytes: Uint8Array; readonly start: number };
@@ -69,6 +70,8 @@ export abstract class VirtualConnection implements Stream {
   /** The current stream, or 0 if there is none. */
   streamId = 0;
   isWaiting = false;
+  /** The callback of the pending checkPeer(). */
+  onPeerAlive: (() => void) | undefined;
   /** The extended CONNECT state of the current stream (RFC 8441). */
   tunnel: "none" | "asked" | "open" = "none";
   protected readonly wire: ParentConnection;
@@ -238,6 +241,11 @@ export abstract class VirtualConnection implements Stream {
   #forgetTunnel(): void {
     if (this.tunnel === "asked") this.input.forget(); // discard the tunnel's early data
     this.tunnel = "none";
+  }
+
+  checkPeer(onAlive: () => void): void {
+    if (this.streamId === 0) onAlive();
+    else this.wire.pingRelay.checkPeer(this, onAlive);
   }
 
   pause(): void {

@@ -122,6 +122,11 @@ export class Attempts implements Waiter {
     this.#health = new AttemptHealth(exchange, context);
   }
 
+  /** The stream of the current attempt. */
+  get stream(): Stream | undefined {
+    return this.#upstream?.stream;
+  }
+
   /** Prepares for a new request. */
   reset(): void {
     this.target = undefined;

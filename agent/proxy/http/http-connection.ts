@@ -362,6 +362,10 @@ export class HttpConnection
     return this.#handler.isObsolete === true || this.#stream.peerExpiry?.isExpiring === true;
   }
 
+  get partner(): Stream | undefined {
+    return this.#exchange?.attempts.stream;
+  }
+
   get from(): Stream {
     return this.#stream;
   }

@@ -73,6 +73,7 @@ export class Target {
 /** The exchange that an upstream connection serves and reports its events to. */
 export interface UpstreamListener {
   readonly state: string;
+  readonly connection: { readonly from: Stream };
   readonly isHead: boolean;
   readonly isIdempotent: boolean;
   readonly attempts: {
@@ -180,6 +181,10 @@ export class HttpUpstream extends ErrorBoundary {
     this.#isInBody = false;
     if (this.#hasInterim) this.#interim.begin();
     this.#hasInterim = false;
+  }
+
+  get partner(): Stream | undefined {
+    return this.exchange?.connection.from;
   }
 
   /** True once any byte of the response has arrived. */

@@ -36,6 +36,10 @@ export const FRAME = {
   /** One at a time. `pong` follows once the stream's owner has read the data before it. */
   ping: 11,
   pong: 12,
+  /** Asks whether the program behind the receiver runs (http2/ping-relay.ts). May be repeated. */
+  peerCheck: 34,
+  /** The reply to all earlier `peerCheck` frames of the stream. */
+  peerAlive: 35,
 
   /** The sender's socket outlives its process, so wait for a resumption if the session is reset. */
   checkpointed: 13,
@@ -106,6 +110,8 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.release]: { bytes: WORD_BYTES },
   [FRAME.unprocessed]: { from: "acceptor" },
   [FRAME.appReset]: { from: "acceptor" },
+  [FRAME.peerCheck]: {},
+  [FRAME.peerAlive]: {},
   [FRAME.ping]: { from: "dialler" },
   [FRAME.pong]: { from: "acceptor" },
   [FRAME.checkpointed]: {},

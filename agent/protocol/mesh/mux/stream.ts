@@ -8,6 +8,7 @@
 // session (resumption.ts).
 import type { PhaseDurations } from "../../../base/format/phases.ts";
 import {
+  checkPartner,
   type MeshPeer,
   type MeshTarget,
   type Stream,
@@ -75,6 +76,7 @@ export class MuxStream implements Stream {
   isAppReset = false;
   awaitsPong = false;
   wantsTiming = false;
+  #onPeerAlive: (() => void) | undefined;
   timing: PhaseDurations | undefined;
   mesh: MeshPeer | undefined;
   peerAddress = "";
@@ -168,6 +170,14 @@ export class MuxStream implements Stream {
   reportTiming(durations: PhaseDurations): void {
     this.wantsTiming = false;
     this.sendFrame(FRAME.timing, writeTiming(durations));
+  }
+
+  checkPeer(onAlive: () => void): void {
+    // Repeated checks must not fill the session's buffer during an outage.
+    const isRepeated = this.#onPeerAlive !== undefined;
+    this.#onPeerAlive = onAlive;
+    if (this.receiver.end !== "none" || this.hasFailed) onAlive();
+    else if (!(isRepeated && this.#session?.writer.isBlocked)) this.sendFrame(FRAME.peerCheck);
   }
 
   resetUnprocessed(): void {
@@ -366,6 +376,13 @@ export class MuxStream implements Stream {
         return true;
       case FRAME.unprocessed:
         this.isUnprocessed = true;
+        return true;
+      case FRAME.peerCheck:
+        checkPartner(this, () => this.sendFrame(FRAME.peerAlive));
+        return true;
+      case FRAME.peerAlive:
+        this.#onPeerAlive?.();
+        this.#onPeerAlive = undefined;
         return true;
       case FRAME.appReset:
         this.isAppReset = true;
