@@ -110,7 +110,8 @@ export class OsNetwork implements Network {
   #connect(target: PlainTarget): Result<number, string> {
     const { address, from, fromPort = 0, isPublished, isPrivileged } = target;
     if (address.startsWith(UNIX)) return connectUnix(this.#loop, address.slice(UNIX.length));
-    if (from === undefined) return connectFrom(this.#loop, target, this.#sources.of(target));
+    if (from === undefined)
+      return connectFrom(this.#loop, withKeepalive(target), this.#sources.of(target));
     const mark = target.isNeighbour ? NEIGHBOUR_MARK : isPublished ? PUBLISHED_MARK : APP_MARK;
     const seen = this.#apps.from(from, fromPort, address, mark);
     if (seen === undefined) return err("EADDRNOTAVAIL");
@@ -119,6 +120,10 @@ export class OsNetwork implements Network {
     return connectFrom(this.#loop, target, keepsPrivilege ? { ...seen, isPrivileged } : seen);
   }
 }
+
+/** The client's own keepalive ends at the agent, so a connection to another host always has one. */
+const withKeepalive = (target: PlainTarget): PlainTarget =>
+  target.isProbe ? target : { ...target, keepalive: target.keepalive ?? {} };
 
 /** A dial that failed, or a probe that succeeded, within dial(). It reports that afterwards. */
 class UnopenedStream implements Stream {

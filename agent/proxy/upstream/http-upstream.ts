@@ -74,6 +74,7 @@ export class Target {
 /** The exchange that an upstream connection serves and reports its events to. */
 export interface UpstreamListener {
   readonly state: string;
+  readonly connection: { readonly from: Stream };
   readonly isHead: boolean;
   readonly isIdempotent: boolean;
   readonly attempts: {
@@ -179,6 +180,10 @@ export class HttpUpstream extends ErrorBoundary {
     this.#isInBody = false;
     if (this.#hasInterim) this.#interim.begin();
     this.#hasInterim = false;
+  }
+
+  get partner(): Stream | undefined {
+    return this.exchange?.connection.from;
   }
 
   /** True once any byte of the response has arrived. */
