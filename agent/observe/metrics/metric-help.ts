@@ -16,7 +16,7 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_internal_errors_total: "Internal errors of the agent. Must stay 0.",
   ironmesh_concurrency_limited_total: "Requests that a ConcurrencyLimit refused.",
   ironmesh_connections_dropped_total: "Silent connections dropped at --connections-max.",
-  ironmesh_connections_lost_total: "TCP connections reset by an upgrade or restart.",
+  ironmesh_connections_lost_total: "TCP connections that could not be resumed.",
   ironmesh_connections_refused_total: "Refused connections.",
   ironmesh_connections_resumed_total:
     "TCP connections that continued after an upgrade, a restart or the move of a bulk transfer.",
