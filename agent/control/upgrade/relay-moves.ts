@@ -46,6 +46,8 @@ export const holdsRelays = ({ name }: NamedDescriptor): boolean =>
 export const MOVE_LIMIT_MS = 5_000;
 const CUT_MS = 500;
 const POLL_MS = 5;
+/** A predecessor with thousands of relays keeps the mailbox full, and the main thread has other work. */
+const READ_MS_MAX = 20;
 const POLL_QUIET_MS = 300;
 /** After this long without a batch, the predecessor has sent all that it could. */
 const QUIET_MS = 3_000;
@@ -198,8 +200,10 @@ export class RelayMoves {
     return this.#inbox === undefined || this.#deps.clock.nowMs() - this.#receivedAtMs > QUIET_MS;
   }
 
-  #readInbox(): void {
-    while (this.#inbox !== undefined) {
+  #readInbox(withinMs = READ_MS_MAX): void {
+    const { clock } = this.#deps;
+    const untilMs = clock.nowMs() + withinMs;
+    while (this.#inbox !== undefined && clock.nowMs() < untilMs) {
       const relays = this.#fdPassing.receive(this.#inbox);
       if (relays === "empty") return;
       if (relays === "closed") {
@@ -215,7 +219,7 @@ export class RelayMoves {
   #closeInbox(): void {
     this.#poll?.cancel();
     if (this.#inbox !== undefined) this.#fdPassing.refuseMore(this.#inbox);
-    this.#readInbox();
+    this.#readInbox(Number.POSITIVE_INFINITY);
   }
 
   // ---- to the next process
