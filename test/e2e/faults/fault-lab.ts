@@ -78,11 +78,11 @@ export class FaultLab {
     this.#clocks = new WrongClocks(mesh.hosts.directory);
   }
 
-  static async up(backend: "nft" | "iptables"): Promise<FaultLab> {
+  static async up(backend: "nft" | "iptables", certificateSeconds = 30): Promise<FaultLab> {
     const mesh = await Mesh.up(
       [],
       ["--redirect", backend, "--drain-seconds", "2"],
-      ["--certificate-lifetime", "30"],
+      ["--certificate-lifetime", `${certificateSeconds}`],
       undefined,
       async ({ directory }) => {
         for (const host of MEMBERS) {

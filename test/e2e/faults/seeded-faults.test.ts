@@ -106,12 +106,12 @@ async function withHistory(
   }
 }
 
-const labFor = (seed: number) => FaultLab.up(seed % 2 === 0 ? "nft" : "iptables");
+const backendOf = (seed: number) => (seed % 2 === 0 ? "nft" : "iptables");
 const seeds = Array.from({ length: SEEDS }, (_, i) => FIRST_SEED + i);
 
 for (const seed of seeds)
   test(`no wrong response, repeated POST, plaintext or denied call under faults, and all calls pass afterwards (SEED=${seed})`, async () => {
-    const lab = await labFor(seed);
+    const lab = await FaultLab.up(backendOf(seed));
     await withHistory(lab, seed, (history) => runSeed(lab, seed, history)).finally(() =>
       lab.down(),
     );
@@ -122,7 +122,8 @@ timed(can, "beside a twin without agents", () => {
   let lab: FaultLab;
   let twin: TwinLab;
   beforeAll(async () => {
-    lab = await labFor(FIRST_SEED);
+    // Certificates must outlast the faults, because agents rightly refuse an expired one.
+    lab = await FaultLab.up(backendOf(FIRST_SEED), 600);
     twin = await TwinLab.beside(lab.mesh);
   }, 600_000);
   afterAll(() => Promise.all([twin?.down(), lab?.down()]), 600_000);

@@ -82,9 +82,8 @@ const CONNECT: Record<ConnectionKind, (events: Events) => Send> = {
     return checksummed((request) => stream.write(request));
   },
   POST(events) {
-    const agent = new http.Agent({ keepAlive: true, maxSockets: 1 });
-    // Node's own TCP keepalive would end an idle connection after 11 s.
-    agent.keepSocketAlive = () => true;
+    // Node's default TCP keepalive would end an idle connection after 11 s.
+    const agent = new http.Agent({ keepAlive: true, keepAliveMsecs: 7_200_000, maxSockets: 1 });
     return checksummed((request) => post(agent, events).end(framed(request)));
   },
   "streamed POST"(events) {

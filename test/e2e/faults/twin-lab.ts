@@ -39,6 +39,7 @@ spec: { mtls: { mode: STRICT } }
 
 /** Each entry is `NAME: lost|corrupted|hangs TIME REASON`. */
 export interface Losses {
+  /** Omits the timeouts of redis-cli, whose own TCP keepalive gives up after 30 s. */
   readonly withoutMesh: readonly string[];
   /** Includes every corrupted connection of the mesh. */
   readonly onlyWithMesh: readonly string[];
@@ -97,7 +98,7 @@ export class TwinLab {
       const isWorse = ({ name, is }: ConnectionEvent): boolean =>
         is === "corrupted" || !bare.some((loss) => loss.name === name);
       return {
-        withoutMesh: bare.map(textOf),
+        withoutMesh: bare.map(textOf).filter((text) => !/redis-cli.*timed out/.test(text)),
         onlyWithMesh: meshed.filter(isWorse).map(textOf).sort(),
       };
     } finally {
