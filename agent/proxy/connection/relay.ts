@@ -9,7 +9,7 @@ import {
   type Stream,
   UNPROCESSED,
 } from "../../base/net/net.ts";
-import type { MovedRelay, MovedSide } from "../../base/net/relay-state.ts";
+import { type MovedRelay, type MovedSide, movableOf } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { dueAfter } from "./config.ts";
 import { LateRelayReset } from "./late-reset.ts";
@@ -315,8 +315,11 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   /** Their sender has seen the bytes before its reset acknowledged, so the reset waits for them. */
   #passReset(from: RelaySide, code: string): void {
     if (code === UNPROCESSED) this.flags = "UF";
+    // Only a socket or a mesh stream has delivered all bytes before its reset.
     const isReset =
-      (code === "ECONNRESET" || code === "EPIPE") && from.stream?.isSessionGone !== true;
+      movableOf(from.stream) !== undefined &&
+      (code === "ECONNRESET" || code === "EPIPE") &&
+      from.stream?.isSessionGone !== true;
     const { stream } = this.otherThan(from);
     // A program that is blocked in a write would never read them.
     if (!isReset || from.sendBuffer.unsentBytes > 0 || stream?.hasUndelivered?.(0) !== true) {

@@ -663,6 +663,23 @@ spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }]
     expect(client?.text).toContain("PING");
   });
 
+  test("do not pass on a privileged source port", () => {
+    const edge = world();
+    const { plane } = edge.mesh.client;
+    const { network } = plane.deps;
+    const [accept, dial] = [plane.acceptGateway.bind(plane), network.dial.bind(network)];
+    const privileges: unknown[] = [];
+    plane.acceptGateway = (stream, serve) =>
+      accept(Object.assign(stream, { peerPort: 700 }), serve);
+    network.dial = (target, handler) => {
+      privileges.push(target.isPrivileged);
+      return dial(target, handler);
+    };
+    edge.dial(6379)?.send("PING");
+    edge.mesh.clock.pass(100);
+    expect(privileges).toEqual([false]);
+  });
+
   test("cannot forge a client certificate header for the app", () => {
     const edge = new GatewayMesh(
       `${gateway(servers)}${rule("{ hosts: ['*'], gateways: [public], tcp: [{ route: [{ destination: { host: web } }] }] }")}`,
@@ -704,4 +721,12 @@ test("a gateway ends an external client's stalled body after a minute, unless th
   };
   expect([statusAfter(59_000, 0), statusAfter(61_000, 0)]).toEqual(["", "408"]);
   expect(statusAfter(61_000, 120_000)).toBe("");
+});
+
+test("a gateway ends an external client's unfinished head after 10 s", () => {
+  const world = new GatewayMesh(gateway(HTTP));
+  const client = world.dial(80);
+  client?.send("GET / HTTP/1.1\r\nhost:");
+  world.mesh.clock.pass(10_100);
+  expect(client?.text).toStartWith("HTTP/1.1 408 ");
 });

@@ -172,7 +172,7 @@ describe("a client's flood ends with ENHANCE_YOUR_CALM", () => {
     ]) {
       const hop = new ServerHop();
       send(hop.client);
-      hop.pass(9_000);
+      hop.pass(959_000);
       expect(hop.client.isClosed).toBe(false);
       expectCalmed(hop, hop.client, "slow_head");
     }

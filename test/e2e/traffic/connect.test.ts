@@ -10,6 +10,7 @@ const can = await canRun("failed connects");
 const PORT = 7200;
 const OF_ROOT = 7210;
 const LATE = 7220;
+const EXTERNAL = 7230;
 const LATE_CALLS = 50;
 
 const SERVICE = `
@@ -152,6 +153,38 @@ describe.skipIf(!can)("connect()", () => {
       30_000,
     );
     expect(outcomes).toBe("hello");
+  });
+  test("shows the server no probe, although the agent pauses in the middle of one", async () => {
+    await mesh.apply(`
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: once }
+spec:
+  hosts: [once.example.com]
+  addresses: [${ADDRESS.c}]
+  resolution: STATIC
+  endpoints: [{ address: ${ADDRESS.c} }]
+  ports: [{ number: ${EXTERNAL}, name: tcp, protocol: TCP }]`);
+    const nft = async (rules: string) =>
+      (await mesh.hosts.run("c", ["nft", rules], { uid: 0 })).stdout;
+    const untilCounted = (what: string) =>
+      eventually(what, async () => /packets [1-9]/.test(await nft("list table inet held")), 20_000);
+    const server = ["socat", "-dd", `TCP-LISTEN:${EXTERNAL}`, "SYSTEM:echo hello"];
+    mesh.hosts.spawn("c", server, { uid: UID.outside, log: "once" });
+    await eventually("socat listens", () => mesh.log("once").includes("listening"));
+    const rule = `add rule inet held first tcp dport ${EXTERNAL} counter`;
+    await nft(
+      `add table inet held; add chain inet held first { type filter hook input priority 0; }; ${rule} drop`,
+    );
+    const { pid } = await mesh.untilServing("a");
+    const call = dial("a", ADDRESS.c, EXTERNAL);
+    await untilCounted("the probe's SYN is dropped");
+    process.kill(pid, "SIGSTOP");
+    await nft(`flush chain inet held first; ${rule}`);
+    await untilCounted("the kernel repeats that SYN");
+    await Bun.sleep(500); // longer than a delayed ACK
+    process.kill(pid, "SIGCONT");
+    expect((await call)[0]).toBe("hello");
   });
   test("waits through an outage of 12 s, and then succeeds", async () => {
     await startApp();

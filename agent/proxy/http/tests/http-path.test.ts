@@ -363,11 +363,13 @@ describe("client errors", () => {
     expect(mesh.client.count("istio_requests_total", { response_flags: "DPE" })).toBe(1);
   });
 
-  test("an unfinished request head gets 408", () => {
+  test("an unfinished request head gets 408, but only after TCP would have given up", () => {
     const mesh = new MeshFixture();
     const client = dial(mesh);
     client.send("GET / HTTP/1.1\r\nhost:");
-    settle(mesh, 10_100);
+    settle(mesh, 959_000);
+    expect(client.text).toBe("");
+    settle(mesh, 1_100);
     expect(client.text).toStartWith("HTTP/1.1 408 ");
   });
 

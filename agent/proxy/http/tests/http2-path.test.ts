@@ -873,7 +873,7 @@ describe("floods", () => {
       const mesh = meshResponding();
       const client = dial(mesh);
       begin(client);
-      settle(mesh, 9_000);
+      settle(mesh, 959_000);
       expect(client.isClosed).toBe(false);
       settle(mesh, 2_000);
       expect(client.isClosed).toBe(true);

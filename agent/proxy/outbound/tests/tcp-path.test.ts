@@ -123,6 +123,34 @@ describe("opaque connections", () => {
     }
   });
 
+  test.each([
+    [100_000, undefined, "hello"],
+    [140_000, undefined, "failed"],
+    [15_000, true, "failed"],
+  ] as const)(
+    "whose dials are lost for %d ms, with connectTimeout %p, end with %p",
+    (ms, isSet, want) => {
+      const mesh = meshOf("tcp");
+      mesh.swapClient({
+        services: [
+          service({ ports: service().ports.map((port) => ({ ...port, protocol: "tcp" })) }),
+        ],
+        clusters: [cluster({ limits: { ...cluster().limits, isConnectTimeoutSet: isSet } })],
+        endpoints: [endpoint(0, { mesh: undefined })],
+      });
+      app(mesh, echo);
+      const { network } = mesh.client;
+      const working = network.dial.bind(network);
+      network.dial = () => ({ close() {}, reset() {} }) as ReturnType<typeof working>;
+      const client = dial(mesh);
+      client.send("hello");
+      settle(mesh, ms);
+      network.dial = working;
+      settle(mesh, 11_000);
+      expect(client.closed?.is ?? client.text).toBe(want);
+    },
+  );
+
   test("forward a reset as a reset", () => {
     const mesh = meshOf("tcp");
     const apps = app(mesh, () => {});
