@@ -26,6 +26,11 @@ export interface WindowBudget {
 
 /** Every connection may hold buffers of this size, which are not counted. */
 export const BUFFER_BYTES_MIN = 4_096;
+/**
+ * A lowered window grows only after this many bytes. Until the kernel's buffers are full, a stalled
+ * reader looks like a fast one.
+ */
+export const KERNEL_BYTES = 1 << 20;
 /** From these sizes of the backlog on, base windows shrink, then reads too, and then both are minimal. */
 const BACKLOG_BYTES = { high: 12 << 20, higher: 24 << 20, highest: 40 << 20 } as const;
 /** A share with less keeps its windows, so that other services' slow readers do not slow it down. */

@@ -185,7 +185,7 @@ export class Loop implements Clock {
    */
   lingeringStreams = 0;
   /** Limits the reads of plain TCP streams, and their queues in the kernel. */
-  budget: Pick<WindowBudget, "bufferBytesMax"> = { bufferBytesMax: 65_536 };
+  budget: Pick<WindowBudget, "bufferBytesMax" | "addBacklog"> = { bufferBytesMax: 65_536, addBacklog() {} };
   /** Called before a stream's close() sends a reset. */
   onReset: (fd: number) => void = () => {};
   /**

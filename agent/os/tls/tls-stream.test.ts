@@ -1,5 +1,6 @@
 // Tests a TLS stream with an order of events that real sockets produce only at times.
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import { TestWindowBudget } from "../../../test/support/base/window-budget.ts";
 import { type CloseReason, IGNORE } from "../../base/net/net.ts";
 import { Loop } from "../loop/loop.ts";
 import { TlsStream } from "./tls-stream.ts";
@@ -26,4 +27,28 @@ test("a half-closed TLS stream that is paused when its peer closes delivers ever
   stream.closed(undefined);
   stream.resume();
   expect([await closed.promise, receivedBytes]).toEqual([{ is: "ended" }, 100_000]);
+});
+
+test("a paused TLS stream counts its chunks as backlog, and delivers them in parts that fit the budget", async () => {
+  const [budget, othersBytes] = [new TestWindowBudget(), 50 << 20];
+  budget.addBacklog(othersBytes);
+  loop.budget = budget;
+  const sent = Uint8Array.from({ length: 200_000 }, (_, at) => at % 251);
+  const parts: Uint8Array[] = [];
+  const stalled = Promise.withResolvers<void>();
+  const stream = new TlsStream(loop, Buffer.from(loop.arena.buffer), {
+    ...IGNORE,
+    onData(paused, bytes, start, end) {
+      paused.pause();
+      if (parts.push(bytes.slice(start, end)) < 30) queueMicrotask(() => paused.resume());
+      else stalled.resolve();
+    },
+  });
+  stream.setOpen();
+  stream.received(sent.slice());
+  await stalled.promise;
+  expect(Buffer.concat(parts).equals(sent.subarray(0, 30 * 4_096))).toBe(true);
+  expect(budget.used - othersBytes).toBe(sent.length - 30 * 4_096);
+  stream.reset();
+  expect(budget.used).toBe(othersBytes);
 });

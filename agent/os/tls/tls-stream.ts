@@ -16,6 +16,7 @@ import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { TlsFacts, TlsParameters } from "../../base/net/tls-settings.ts";
 import { userTimeoutMsOf } from "../../base/net/user-timeout.ts";
+import { BUFFER_BYTES_MIN } from "../../base/net/window-budget.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
 import { unackedBytes } from "../loop/shared-socket.ts";
 import { localEnd, localEndText, setLiveness, setOption } from "../loop/socket.ts";
@@ -112,6 +113,7 @@ export class TlsStream implements Stream {
   #hasDeliveredEnd = false;
   /**
    * Chunks received while paused. The runtime's pause() takes effect only after the current chunk.
+   * They count as backlog.
    */
   #buffered: Uint8Array[] = [];
   #handshakeLimit: { cancel(): void } | undefined;
@@ -195,6 +197,7 @@ export class TlsStream implements Stream {
   #setClosed(): void {
     this.#isClosed = true;
     this.#openStreams?.delete(this);
+    while (this.#buffered.length > 0) releaseChunk(this.#takeBuffered(), this.#loop);
   }
   /** `run` is called once: the handshake is done, or the connection is gone. */
   whenHandshakeOver(run: () => void): void {
@@ -230,8 +233,17 @@ export class TlsStream implements Stream {
   received(chunk: Uint8Array): void {
     this.#loop.onProgress();
     if (this.#isClosed || !this.#isOpen) releaseChunk(chunk, this.#loop);
-    else if (this.#isPaused || this.#buffered.length > 0) this.#buffered.push(chunk);
+    else if (this.#isPaused || this.#buffered.length > 0) this.#buffered.push(this.#counted(chunk));
     else this.#deliver(chunk);
+  }
+  #counted(chunk: Uint8Array): Uint8Array {
+    this.#loop.budget.addBacklog(chunk.length);
+    return chunk;
+  }
+  #takeBuffered(): Uint8Array {
+    const chunk = this.#buffered.shift() as Uint8Array;
+    this.#loop.budget.addBacklog(-chunk.length);
+    return chunk;
   }
   /**
    * Delivers a chunk from the runtime and then releases it, so there must be no other reference to
@@ -239,22 +251,29 @@ export class TlsStream implements Stream {
    */
   #deliver(chunk: Uint8Array): void {
     if (this.handler.copiesInput === true) this.handler.onData(this, chunk, 0, chunk.length);
-    else this.#deliverFromArena(chunk);
+    else if (!this.#deliverFromArena(chunk)) return;
     releaseChunk(chunk, this.#loop);
   }
-  #deliverFromArena(chunk: Uint8Array): void {
-    const bytes = this.#loop.arena.bytes;
-    for (let at = 0; at < chunk.length; at += RECEIVE_BYTES) {
+  /** Returns false if the chunk stays in use, because the handler has paused. */
+  #deliverFromArena(chunk: Uint8Array): boolean {
+    const { arena: { bytes }, budget } = this.#loop;
+    const isSmall = chunk.length <= BUFFER_BYTES_MIN;
+    const partBytes = isSmall ? chunk.length : Math.min(RECEIVE_BYTES, budget.bufferBytesMax);
+    for (let at = 0; at < chunk.length; at += partBytes) {
       if (this.#isPaused) {
-        this.#buffered.unshift(chunk.slice(at));
-        break;
+        // A copy at every pause would cost quadratic time.
+        const copies = chunk.length - at <= 0.75 * chunk.buffer.byteLength;
+        const rest = chunk.subarray(at);
+        this.#buffered.unshift(this.#counted(copies ? new Uint8Array(rest) : rest));
+        return copies;
       }
-      const part = chunk.length <= RECEIVE_BYTES ? chunk : chunk.subarray(at, at + RECEIVE_BYTES);
+      const part = chunk.length <= partBytes ? chunk : chunk.subarray(at, at + partBytes);
       bytes.set(part, RECEIVE_AT);
       this.handler.onData(this, bytes, RECEIVE_AT, RECEIVE_AT + part.length);
       if (isPoisoned) bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + part.length + EDIT_HEADROOM);
       if (this.#isClosed) break;
     }
+    return true;
   }
   writable(): void {
     this.#loop.onProgress();
@@ -329,7 +348,7 @@ export class TlsStream implements Stream {
   }
   #catchUp(): void {
     while (this.#buffered.length > 0 && !this.#isPaused && !this.#isClosed)
-      this.#deliver(this.#buffered.shift() as Uint8Array);
+      this.#deliver(this.#takeBuffered());
     if (this.#isPaused || this.#isClosed) return;
     this.#socket?.resume();
     this.#loop.yieldSoon();

@@ -74,6 +74,12 @@ export class ClientConnection extends Http2Connection {
     return this.#all.size;
   }
 
+  /** True if the server's limit could make a further request wait for the others to end. */
+  get isAtStreamLimit(): boolean {
+    // A limit of 0 asks for a pause, which further connections would not end.
+    return this.peer.streamsMax > 0 && this.#all.size >= this.peer.streamsMax;
+  }
+
   get isConnecting(): boolean {
     return this.state === "connecting";
   }

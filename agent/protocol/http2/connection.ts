@@ -26,6 +26,7 @@ import {
   FRAME,
   type Frame,
   INITIAL_WINDOW,
+  SETTING,
   WINDOW_MAX,
   writeWord,
 } from "./frames/frame.ts";
@@ -81,9 +82,18 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       sendCredit: (id, bytes) => {
         if (this.state === "open") this.out.word(FRAME.windowUpdate, id, bytes);
       },
+      streams: this.vconns,
+      share: () => `${networkOf(this.peerAddress)} ${this.isServer ? this.localEnd : this.peerPort}`,
+      sendBaseWindow: (bytes) => {
+        this.#sendSettings([[SETTING.initialWindowSize, bytes]]);
+        this.soon(() => {
+          for (const vconn of this.vconns.values()) vconn.onBaseWindowChanged();
+        });
+      },
     });
     this.out = new FrameWriter({
       buffers: deps.writeBuffers,
+      budget: deps.budget,
       soon: (task) => deps.soon(task),
       onOverflow: () => this.fail(CODE.enhanceYourCalm, "slow_read"),
     });
@@ -216,15 +226,19 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   protected start(stream: Stream, settings: readonly (readonly [number, number])[]): void {
     this.stream = stream;
     this.state = "open";
+    this.#sendSettings(settings);
+    this.out.word(FRAME.windowUpdate, 0, this.receiveWindow.initial.connection - INITIAL_WINDOW);
+    this.receiveWindow.onSettingsSent(networkOf(stream.peerAddress));
+    this.out.open(stream);
+  }
+
+  #sendSettings(settings: readonly (readonly [number, number])[]): void {
     const at = this.out.frame(FRAME.settings, 0, 0, settings.length * 6);
     settings.forEach(([name, value], i) => {
       this.out.bytes[at + 6 * i] = 0;
       this.out.bytes[at + 6 * i + 1] = name;
       writeWord(this.out.bytes, at + 6 * i + 2, value);
     });
-    this.out.word(FRAME.windowUpdate, 0, this.receiveWindow.initial.connection - INITIAL_WINDOW);
-    this.receiveWindow.onSettingsSent(networkOf(stream.peerAddress));
-    this.out.open(stream);
   }
 
   protected sendGoaway(last: number, code: number): void {

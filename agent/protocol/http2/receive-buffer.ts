@@ -195,6 +195,10 @@ export class ReceiveBuffer {
     else if (vconn.streamId === 0) this.#wire.onIdle(vconn);
   }
 
+  sendDueCredit(): void {
+    this.window.sendDueCredit(this.#receivingId, this.#vconn.expectedBytes);
+  }
+
   /** Returns flow control credit for this many bytes. */
   consumed(bytes: number): void {
     if (bytes > 0) this.window.consumed(bytes, this.#receivingId, this.#vconn.expectedBytes);

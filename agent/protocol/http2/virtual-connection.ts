@@ -325,6 +325,11 @@ export abstract class VirtualConnection implements Stream {
     return true;
   }
 
+  /** The credit that was withheld so far may exceed the new window. */
+  onBaseWindowChanged(): void {
+    this.input.sendDueCredit();
+  }
+
   get isBlocked(): boolean {
     return this.#sendWindow <= 0 && this.sending === "body";
   }

@@ -3,21 +3,22 @@
 // count as backlog while they are in use.
 import { BUFFER_BYTES_MIN, type WindowBudget } from "../../base/net/window-budget.ts";
 
-const CLASSES = [256, 1024, 4096, 16_384, 73_728] as const;
+/** The last two fit an HTTP/2 frame and a read, with the bytes that the agent adds. */
+const CLASSES = [256, 1024, 4096, 8192, 17_408, 73_728] as const;
 /**
  * Maximum free buffers per size class; the rest is garbage collected. Each in-flight request holds
  * one of the smallest, and a few HTTP/2 connections can have hundreds in flight. Each stream of a
  * blocked mux session holds one of the largest.
  */
-const FREE_MAX = [1024, 1024, 256, 128, 256] as const;
+const FREE_MAX = [1024, 1024, 256, 128, 128, 256] as const;
 
 export class BufferPool {
   readonly #free: Uint8Array[][] = CLASSES.map(() => []);
   /** Test builds overwrite returned buffers to expose use after free. */
   readonly #poisons: boolean;
-  readonly #budget: Pick<WindowBudget, "addBacklog">;
+  readonly #budget: Pick<WindowBudget, "addBacklog" | "bufferBytesMax">;
 
-  constructor(config: { poisons: boolean }, budget: Pick<WindowBudget, "addBacklog">) {
+  constructor(config: { poisons: boolean }, budget: Pick<WindowBudget, "addBacklog" | "bufferBytesMax">) {
     this.#budget = budget;
     this.#poisons = config.poisons;
   }
@@ -27,6 +28,11 @@ export class BufferPool {
     const buffer = this.#allocate(bytes);
     if (buffer.length > BUFFER_BYTES_MIN) this.#budget.addBacklog(buffer.length);
     return buffer;
+  }
+
+  /** False if the backlog leaves no room for a buffer of this size that is only kept for a retry. */
+  mayRetain(bytes: number): boolean {
+    return bytes <= BUFFER_BYTES_MIN || this.#budget.bufferBytesMax > BUFFER_BYTES_MIN;
   }
 
   #allocate(bytes: number): Uint8Array {

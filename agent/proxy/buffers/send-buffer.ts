@@ -26,7 +26,8 @@ export class SendBuffer {
   }
 
   /**
-   * Starts retaining sent bytes for replay. If they exceed `bytesMax`, none are retained any more.
+   * Starts retaining sent bytes for replay. If they exceed `bytesMax` or the memory budget, none are
+   * retained any more.
    */
   retain(bytesMax: number): void {
     this.#retainMax = bytesMax;
@@ -73,7 +74,8 @@ export class SendBuffer {
     let written = 0;
     if (stream !== undefined && this.#end === this.#sent) written = stream.write(bytes, start, end);
     if (written > 0) this.#hasSent = true;
-    if (this.#retainMax > 0 && this.#end + end - start > this.#retainMax) {
+    const total = this.#end + end - start;
+    if (this.#retainMax > 0 && (total > this.#retainMax || !this.#pool.mayRetain(total))) {
       if (this.#atLimit === "discards") this.stopRetaining();
       else if (this.#atLimit === "waits") this.#atLimit = "full";
     }

@@ -3,7 +3,7 @@
 // each step and fault: a write of one byte or none, a reset, an early end, a silent peer. The
 // exchange must end within the agent's deadlines, and nothing may stay open, lent or counted.
 import { describe, expect, test } from "bun:test";
-import { countLent } from "../../../test/support/base/buffer-leaks.ts";
+import { countLeft } from "../../../test/support/base/buffer-leaks.ts";
 import { SCENARIOS, type Scenario } from "../../../test/support/http/exchange-scenarios.ts";
 import { Hop, type HopOptions, WAYS } from "../../../test/support/http/one-hop.ts";
 import {
@@ -45,9 +45,7 @@ function run(scenario: Scenario, options: HopOptions, at: number, fault: Fault |
     return steps.reach(point);
   };
   steps.watch(hop.mesh.fabric, reach);
-  const lent = [hop.mesh.client, hop.mesh.server].map((host) =>
-    countLent(host.plane.context.buffers),
-  );
+  const lent = [hop.mesh.client, hop.mesh.server].map(countLeft);
   for (const part of scenario.clientSteps) {
     if (typeof part === "string") hop.send(part);
     else part(hop);

@@ -1,4 +1,5 @@
 // Detects buffer leaks: counts the buffers that were taken from a pool and not returned.
+import type { MeshFixture } from "../mesh/mesh-fixture.ts";
 
 interface Pool {
   take(bytes: number): Uint8Array;
@@ -18,4 +19,10 @@ export function countLent(pool: Pool): () => number {
     give(buffer);
   };
   return () => lent;
+}
+
+/** Returns a function that is 0 only if the host has no lent buffer and no backlog. */
+export function countLeft({ plane, muxBudget, proxyBudget }: MeshFixture["client"]): () => number {
+  const lent = countLent(plane.context.buffers);
+  return () => lent() || muxBudget.backlog || proxyBudget.backlog;
 }

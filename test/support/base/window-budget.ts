@@ -14,6 +14,10 @@ export class TestWindowBudget extends SharedWindowBudget {
     this.#slots = slots;
   }
 
+  get backlog(): number {
+    return this.#slots.read(SLOTS.first + 1);
+  }
+
   /** The bytes that all peers hold. */
   get used(): number {
     return this.#slots.read(SLOTS.first);

@@ -261,6 +261,8 @@ export class Host {
   readonly #accessLog: AccessLog;
   readonly #verifications: Promise<boolean>[] = [];
   readonly muxBudget = new TestWindowBudget();
+  /** The budget of HTTP/2 and of the send buffers. */
+  readonly proxyBudget = new TestWindowBudget();
   readonly streams: MuxPool;
   readonly tunnels: HboneDialer;
   readonly mover: RelayMover;
@@ -289,7 +291,7 @@ export class Host {
     this.recorder = new FlightRecorder(fabric.clock);
     this.#accessLog.recorder = this.recorder;
     const http2 = sharedByThread(options.config?.headersMax ?? DATA_PLANE_DEFAULTS.headersMax, {
-      budget: new TestWindowBudget(),
+      budget: this.proxyBudget,
       soon: (task) => void fabric.clock.after(0, task),
       now: () => fabric.clock.nowMs(),
       arrivals: this.arrivals,

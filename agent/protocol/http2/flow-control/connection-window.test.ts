@@ -8,7 +8,9 @@ import {
   RTT_MS,
   type StreamEnd,
 } from "../../../../test/support/http/http2-link.ts";
+import { BUFFER_BYTES_MIN } from "../../../base/net/window-budget.ts";
 import { ChunkQueue } from "../chunk-queue.ts";
+import { ConnectionWindow } from "./connection-window.ts";
 import { WINDOWS } from "./window-sizes.ts";
 
 const MB = 1_000_000;
@@ -95,6 +97,72 @@ test("a hundred stalled streams block no other", () => {
   expect(receive(link, upload(link, 3 * MB), 3 * MB)).toBeLessThan(20 * RTT_MS);
 });
 
+/** Other connections' backlog, which leaves no budget. */
+const EXHAUSTED_BYTES = 128 << 20;
+
+for (const protocol of ["HTTP/2", "HBONE"] as const)
+  for (const start of [download, upload])
+    test(`without budget, stalled ${protocol} ${start.name}s hold 4 KiB each and block no other`, () => {
+      const link = new Http2Link(protocol);
+      // No response ends, because the link cannot reuse a virtual connection.
+      const head = start === download ? response(MB) : undefined;
+      const begin = () => start(link, 300_000, protocol === "HBONE" ? "" : head);
+      const stall = (): StreamEnd => {
+        const end = begin();
+        end.stream?.pause();
+        return end;
+      };
+      const early = Array.from({ length: 20 }, stall);
+      link.clock.pass(1_000);
+      link.budget.addBacklog(EXHAUSTED_BYTES);
+      receive(link, begin(), 300_000);
+      const before = link.sentBytes;
+      const late = Array.from({ length: 40 }, stall);
+      link.clock.pass(1_000);
+      expect((link.sentBytes - before) / late.length).toBeLessThan(BUFFER_BYTES_MIN + 100);
+      receive(link, begin(), 300_000);
+      for (const end of [...early, ...late]) end.stream?.resume();
+      for (const end of [...early, ...late]) receive(link, end, 300_000);
+      link.cut();
+      expect(link.budget.used).toBe(EXHAUSTED_BYTES);
+    });
+
+test("a stream that was idle while the base window fell can still send", () => {
+  const link = new Http2Link("HBONE");
+  const { client, server } = link.open("");
+  client.send("", 20_000);
+  link.budget.addBacklog(EXHAUSTED_BYTES);
+  receive(link, upload(link, 300_000, ""), 300_000);
+  client.send("", 20_000);
+  link.clock.pass(1_000);
+  expect(server.receivedBytes).toBe(40_000);
+});
+
+test.each([
+  ["other services have a backlog", 0, 50 << 20],
+  ["a backlog has ended", EXHAUSTED_BYTES, 0],
+])("a transfer fills a long link when %s", (_, earlierBytes, backlogBytes) => {
+  const link = new Http2Link("HTTP/2");
+  link.budget.addBacklog(earlierBytes);
+  receive(link, upload(link, 200_000), 200_000);
+  link.budget.addBacklog(backlogBytes - earlierBytes);
+  const ms = receive(link, upload(link, 20 * MB), 20 * MB);
+  expect(ms).toBeLessThan((20 * MB) / BYTES_PER_MS + 5 * RTT_MS);
+});
+
+test("a peer that ignores a lowered window runs out of credit, and a new stream gets its own", () => {
+  const [budget, streams] = [new TestWindowBudget(), { size: 200 }];
+  budget.addBacklog(EXHAUSTED_BYTES);
+  const window = new ConnectionWindow(WINDOWS, { budget, streams, now: () => 0, share: () => "", sendCredit() {}, sendBaseWindow() {} });
+  window.onSettingsSent("");
+  let bytes = 0;
+  for (; bytes < 3 * MB && window.take(8); bytes += 8) window.queued(8);
+  expect(bytes).toBe(WINDOWS.connection + streams.size * window.baseBytes);
+  streams.size++;
+  window.onStreamBegin();
+  expect(window.take(window.baseBytes)).toBe(true);
+});
+
 test("buffered bytes stay within the budget, which returns whole, however streams stall and end", () => {
   const step = fc.tuple(fc.constantFrom("open", "pause", "pause", "resume"), fc.nat(), fc.nat(150));
   const property = fc.property(fc.array(step, { minLength: 12 }), (steps) => {
@@ -106,7 +174,8 @@ test("buffered bytes stay within the budget, which returns whole, however stream
       link.clock.pass(ms);
       const unread = ends.reduce((left, end) => left - end.receivedBytes, link.sentBytes);
       const framingBytes = link.sentBytes / 500;
-      expect(unread - framingBytes).toBeLessThan(WINDOWS.connection + link.budget.used);
+      const freeBytes = WINDOWS.connection + ends.length * BUFFER_BYTES_MIN;
+      expect(unread - framingBytes).toBeLessThan(freeBytes + link.budget.used);
     }
     link.cut();
     for (const [i, { stream }] of ends.entries()) stream?.[i % 2 === 0 ? "resume" : "reset"]();

@@ -1,20 +1,32 @@
 // The receive window of an HTTP/2 connection (RFC 9113 5.2, ADR 121). It bounds the memory of all
 // its streams:
 //
-//   the peer's credit + buffered bytes <= the initial window + bytes reserved from the budget
+//   the peer's credit + buffered bytes <= the initial window + reserved bytes + stalled bytes
 //
 // The window covers the grown and the stalled streams, and leaves half of its initial size for the
 // others. HTTP/2 cannot revoke credit, so a reservation ends only when the peer has used the credit
 // or the connection has closed.
+//
+// Stalled bytes wait within their streams' base windows, and count as the budget's backlog. As that
+// grows, SETTINGS lower the base window (ADR 141). A peer that ignores them runs out of credit here.
 import { BdpEstimator } from "../../../base/net/bdp-estimator.ts";
-import type { WindowBudget } from "../../../base/net/window-budget.ts";
+import { BUFFER_BYTES_MIN, type WindowBudget } from "../../../base/net/window-budget.ts";
+import { CHUNK_OVERHEAD } from "../to-http1.ts";
 import type { Windows } from "./window-sizes.ts";
+
+/** A base window rises at most this often, because peers treat frequent SETTINGS as a flood. */
+const RAISE_AFTER_MS = 1_000;
 
 export interface ConnectionWindowDeps {
   readonly budget: WindowBudget;
   now(): number;
   /** Sends WINDOW_UPDATE. `id` 0 is the connection. */
   sendCredit(id: number, bytes: number): void;
+  readonly streams: { readonly size: number };
+  /** Names the connection's share of the backlog. Called at most once. */
+  share(): string;
+  /** Sends SETTINGS_INITIAL_WINDOW_SIZE. */
+  sendBaseWindow(bytes: number): void;
 }
 
 export class ConnectionWindow {
@@ -24,6 +36,14 @@ export class ConnectionWindow {
   rttMs = 0;
   /** The latest estimate of a stream's window, with which the next stream starts. */
   streamEstimateBytes = 0;
+  /** The window of a stream that has not grown. */
+  baseBytes: number;
+  #baseChangedMs = 0;
+  #stalledBytes = 0;
+  /** The part of #stalledBytes that may have arrived under an earlier base window. */
+  #earlierBytes = 0;
+  #backlogBytes = 0;
+  #shareName: string | undefined;
   #peer = "";
   #settingsSentMs: number | undefined;
   #isClosed = false;
@@ -41,6 +61,7 @@ export class ConnectionWindow {
   constructor(initial: Windows, deps: ConnectionWindowDeps) {
     this.initial = initial;
     this.deps = deps;
+    this.baseBytes = initial.stream;
     this.#creditBytes = initial.connection;
     this.#untilUpdateBytes = initial.connection / 4;
   }
@@ -49,11 +70,39 @@ export class ConnectionWindow {
   onSettingsSent(peer: string): void {
     this.#peer = peer;
     this.#settingsSentMs = this.deps.now();
+    this.updateBase();
+  }
+
+  /** Adapts the base window to the backlog. Call it before the peer gets more credit. */
+  updateBase(): void {
+    const { budget } = this.deps;
+    const { bufferBytesMax } = budget;
+    const { stream } = this.initial;
+    const isLimited = bufferBytesMax < stream && budget.isBacklogged(this.#share);
+    // A whole window fits one buffer, also with its HTTP/1.1 framing.
+    const bytes = isLimited ? bufferBytesMax - CHUNK_OVERHEAD : stream;
+    if (bytes === this.baseBytes || this.#isClosed) return;
+    const nowMs = this.deps.now();
+    if (bytes > this.baseBytes && nowMs - this.#baseChangedMs < RAISE_AFTER_MS) return;
+    this.#earlierBytes = this.#stalledBytes;
+    this.#baseChangedMs = nowMs;
+    this.baseBytes = bytes;
+    this.deps.sendBaseWindow(bytes);
+  }
+
+  get #share(): string {
+    this.#shareName ??= this.deps.share();
+    return this.#shareName;
   }
 
   onSettingsAck(): void {
     if (this.#settingsSentMs !== undefined) this.rttMs = this.deps.now() - this.#settingsSentMs;
     this.#settingsSentMs = undefined;
+  }
+
+  /** Stalled streams may have used all credit before the base window fell. A new one adds its own. */
+  onStreamBegin(): void {
+    if (this.#creditBytes === 0) this.#update();
   }
 
   /** Counts a DATA frame. Returns false if it exceeds the peer's credit. */
@@ -66,12 +115,14 @@ export class ConnectionWindow {
 
   /** Records received bytes that wait for their reader. */
   queued(bytes: number): void {
+    this.#countBacklog();
     this.#advance(bytes);
   }
 
   /** Records received bytes that were delivered or discarded. `isMeasured`: see #estimator. */
   consumed(bytes: number, isMeasured = false): void {
     this.#bufferedBytes -= bytes;
+    if (this.#backlogBytes > 0) this.#countBacklog();
     if (isMeasured) this.#unmeasuredBytes += bytes;
     this.#advance(bytes);
   }
@@ -85,7 +136,7 @@ export class ConnectionWindow {
     return change;
   }
 
-  /** Bytes that streams still buffer stay reserved until they are consumed. */
+  /** Bytes that streams still buffer stay in the budget until they are consumed. */
   close(): void {
     this.#isClosed = true;
     this.#untilUpdateBytes = 0;
@@ -97,28 +148,47 @@ export class ConnectionWindow {
     if (this.#untilUpdateBytes <= 0 && bytes > 0) this.#update();
   }
 
+  /** The streams' growth is reserved already. */
+  #countBacklog(): void {
+    const coveredBytes = this.#growthBytes + this.deps.streams.size * BUFFER_BYTES_MIN;
+    const change = Math.max(0, this.#bufferedBytes - coveredBytes) - this.#backlogBytes;
+    if (change === 0) return;
+    this.#backlogBytes += change;
+    this.deps.budget.addBacklog(change, this.#share);
+  }
+
+  #countStalled(): void {
+    const bytesMax = this.#earlierBytes + this.deps.streams.size * this.baseBytes;
+    this.#stalledBytes = Math.min(Math.max(0, this.#bufferedBytes - this.#growthBytes), bytesMax);
+    this.#earlierBytes = Math.min(this.#earlierBytes, this.#bufferedBytes);
+  }
+
   #update(): void {
+    this.#countBacklog();
     if (this.#isClosed) {
-      this.#releaseAbove(this.#bufferedBytes);
+      this.#releaseAbove(this.#bufferedBytes - this.#backlogBytes);
       return;
     }
-    const credit = this.#reserve(this.#measure()) - this.#creditBytes - this.#bufferedBytes;
+    this.#countStalled();
+    this.updateBase();
+    const heldBytes = this.#bufferedBytes - this.#stalledBytes;
+    const credit = this.#reserve(this.#measure(heldBytes)) - this.#creditBytes - heldBytes;
     if (credit > 0) {
       this.#creditBytes += credit;
       this.deps.sendCredit(0, credit);
     }
-    this.#releaseAbove(this.#creditBytes + this.#bufferedBytes);
+    this.#releaseAbove(this.#creditBytes + heldBytes);
     this.#untilUpdateBytes = Math.min(this.#creditBytes, this.initial.connection) >> 2;
   }
 
-  /** Returns the size that the window should have. */
-  #measure(): number {
+  /** Returns the size that the window should have. `heldBytes` are buffered and not stalled. */
+  #measure(heldBytes: number): number {
     const nowMs = this.deps.now();
     this.#estimator ??= new BdpEstimator(nowMs);
     const estimate = this.#estimator.onRead(this.#unmeasuredBytes, nowMs, this.rttMs);
     this.#unmeasuredBytes = 0;
     const { connection } = this.initial;
-    const covered = Math.max(this.#growthBytes, this.#bufferedBytes);
+    const covered = Math.max(this.#growthBytes, heldBytes);
     return Math.max(connection, covered + Math.max(connection / 2, estimate));
   }
 

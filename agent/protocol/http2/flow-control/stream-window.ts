@@ -2,12 +2,15 @@
 // the bandwidth-delay product: it grows by extra credit, and shrinks by withheld credit. The
 // connection's window covers all growth, so a stream that stalls blocks no other.
 import { BdpEstimator } from "../../../base/net/bdp-estimator.ts";
+import { KERNEL_BYTES } from "../../../base/net/window-budget.ts";
 import type { ConnectionWindow } from "./connection-window.ts";
 
 export class StreamWindow {
   readonly #connection: ConnectionWindow;
+  /** Ignores a lowered base window, which the peer may not have seen yet. */
   #creditBytes = 0;
-  /** The size beyond the initial one. */
+  #readWhileLowered = 0;
+  /** The size beyond the base window. */
   #growthBytes = 0;
   /** Consumed bytes whose credit has not been returned yet. */
   #consumedBytes = 0;
@@ -23,7 +26,9 @@ export class StreamWindow {
     this.release();
     this.#creditBytes = this.#connection.initial.stream;
     this.#consumedBytes = 0;
+    this.#readWhileLowered = 0;
     this.#estimator = undefined;
+    this.#connection.onStreamBegin();
   }
 
   /** Returns the growth to the connection, once the stream receives and buffers nothing more. */
@@ -52,8 +57,13 @@ export class StreamWindow {
     const hasGrown = this.#growthBytes > 0;
     this.#connection.consumed(bytes, !hasGrown);
     this.#consumedBytes += bytes;
-    const { stream, connection } = this.#connection.initial;
-    const dueBytes = Math.max(stream >> 1, Math.min(this.#growthBytes >> 3, connection >> 2));
+    this.sendDueCredit(id, expectedBytes);
+  }
+
+  /** Returns credit once enough is consumed. For the arguments, see consumed(). */
+  sendDueCredit(id: number, expectedBytes: number): void {
+    const { baseBytes, initial } = this.#connection;
+    const dueBytes = Math.max(baseBytes >> 1, Math.min(this.#growthBytes >> 3, initial.connection >> 2));
     if (id !== 0 && this.#consumedBytes >= dueBytes) this.#update(id, expectedBytes);
   }
 
@@ -62,12 +72,16 @@ export class StreamWindow {
     const { deps, initial } = connection;
     const consumed = this.#consumedBytes;
     this.#consumedBytes = 0;
+    connection.updateBase();
+    const isLowered = connection.baseBytes < initial.stream;
+    this.#readWhileLowered = isLowered ? this.#readWhileLowered + consumed : 0;
+    const growthMax = isLowered && this.#readWhileLowered <= KERNEL_BYTES ? 0 : Infinity;
     this.#estimator ??= new BdpEstimator(deps.now(), connection.streamEstimateBytes);
     const estimate = this.#estimator.onRead(consumed, deps.now(), connection.rttMs);
     connection.streamEstimateBytes = estimate;
     // Credit beyond the end of the content would stay reserved after the stream.
     const useful = expectedBytes + initial.stream - this.#creditBytes - consumed;
-    const wanted = Math.min(estimate - initial.stream - this.#growthBytes, useful);
+    const wanted = Math.min(estimate - connection.baseBytes - this.#growthBytes, useful, growthMax);
     const change = connection.resizeStream(Math.max(wanted, -consumed, -this.#growthBytes));
     this.#growthBytes += change;
     this.#creditBytes += consumed + change;

@@ -1,5 +1,6 @@
 // Tests writing HTTP/2 frames through buffers that connections share.
 import { expect, test } from "bun:test";
+import { TestWindowBudget } from "../../../../test/support/base/window-budget.ts";
 import { SeededRandom } from "../../../base/clock.ts";
 import type { Stream } from "../../../base/net/net.ts";
 import { FRAME } from "./frame.ts";
@@ -45,13 +46,14 @@ class CountingBuffers extends WriteBuffers {
   }
 }
 
-function writerTo(peer: Peer, buffers: WriteBuffers): { writer: FrameWriter; runTasks(): void } {
+function writerTo(peer: Peer, buffers: WriteBuffers, budget = new TestWindowBudget()): { writer: FrameWriter; runTasks(): void } {
   const tasks: (() => void)[] = [];
   const fail = (): never => {
     throw new Error("overflow");
   };
   const writer = new FrameWriter({
     buffers,
+    budget,
     soon: (task) => void tasks.push(task),
     onOverflow: fail,
   });
@@ -108,4 +110,15 @@ test("a connection with no or few unsent bytes holds no shared buffer", () => {
   peer.takes = 1_000;
   writer.flush();
   expect(peer.frames).toEqual(["1 0 100", "3 3 100"]);
+});
+
+test.each(["flush", "stop"] as const)("unsent frames count as backlog until %s()", (end) => {
+  const [peer, budget] = [new Peer(), new TestWindowBudget()];
+  const { writer } = writerTo(peer, new WriteBuffers(), budget);
+  peer.takes = 0;
+  writer.data(1, new Uint8Array(50_000), 0, 50_000, false);
+  expect(budget.used).toBeGreaterThan(50_000);
+  peer.takes = Number.POSITIVE_INFINITY;
+  writer[end]();
+  expect(budget.used).toBe(0);
 });

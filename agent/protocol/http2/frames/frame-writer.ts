@@ -2,6 +2,7 @@
 // end of the loop iteration. DATA frames wait for room below OUT_BYTES; other frames are always
 // accepted. A peer that provokes such frames without reading is disconnected at OUT_BYTES_MAX.
 import type { Stream } from "../../../base/net/net.ts";
+import { BUFFER_BYTES_MIN, type WindowBudget } from "../../../base/net/window-budget.ts";
 import { copy } from "../hpack/copy.ts";
 import {
   FLAG,
@@ -22,6 +23,7 @@ const WAITING_BYTES = 16_384;
 
 export interface WriterDeps {
   readonly buffers: WriteBuffers;
+  readonly budget: Pick<WindowBudget, "addBacklog" | "bufferBytesMax">;
   soon(task: () => void): void;
   /** Called when OUT_BYTES_MAX is exceeded. Never called during a call from a stream's owner. */
   onOverflow(): void;
@@ -37,6 +39,7 @@ export class FrameWriter {
   #isDue = false;
   #isBlocked = false;
   #isOver = false;
+  #backlogBytes = 0;
   /** Offset of the flags of the last DATA frame while it is unsent, or -1. */
   #lastFlagsAt = -1;
   #lastStream = 0;
@@ -61,6 +64,7 @@ export class FrameWriter {
   stop(): void {
     this.#isOver = true;
     this.#releaseBuffer();
+    this.#countBacklog();
   }
 
   /** How many bytes of content may be sent now. */
@@ -105,7 +109,9 @@ export class FrameWriter {
       this.#lastStream = stream;
       at = until;
     }
-    if (this.#end >= FLUSH_BYTES) this.flush();
+    // Smaller writes leave less behind when the peer stops reading.
+    if (this.#end >= BUFFER_BYTES_MIN / 2 && this.#end >= this.#deps.budget.bufferBytesMax / 2)
+      this.flush();
   }
 
   /** Sets END_STREAM on the stream's last unsent DATA frame, or sends an empty one. */
@@ -169,9 +175,18 @@ export class FrameWriter {
 
   #grow(bytes: number): void {
     const before = this.bytes;
-    this.bytes = this.#deps.buffers.take(Math.max(bytes, 2 * before.length));
+    const size = Math.max(bytes, 2 * before.length);
+    this.bytes = this.#isBlocked ? new Uint8Array(size) : this.#deps.buffers.take(size);
     if (this.#end > 0) this.bytes.set(before.subarray(0, this.#end));
     this.#deps.buffers.give(before);
+    this.#countBacklog();
+  }
+
+  #countBacklog(): void {
+    const waits = this.#isBlocked && !this.#isOver;
+    const bytes = waits ? Math.max(0, this.bytes.length - BUFFER_BYTES_MIN) : 0;
+    if (bytes !== this.#backlogBytes) this.#deps.budget.addBacklog(bytes - this.#backlogBytes);
+    this.#backlogBytes = bytes;
   }
 
   #releaseBuffer(): void {
@@ -194,11 +209,9 @@ export class FrameWriter {
     this.#lastFlagsAt = -1;
     this.#start += this.#stream.write(this.bytes, this.#start, this.#end);
     this.#isBlocked = this.#start < this.#end;
-    if (this.#isBlocked) {
-      this.#compact();
-      return;
-    }
-    this.#releaseBuffer();
+    if (this.#isBlocked) this.#compact();
+    else this.#releaseBuffer();
+    this.#countBacklog();
   }
 
   #compact(): void {

@@ -1,5 +1,5 @@
-// A Network for apps that use HTTP/2. Each dial returns a virtual connection, multiplexed over a
-// few pooled connections to the app.
+// A Network for apps that use HTTP/2. Each dial returns a virtual connection, multiplexed over
+// pooled connections to the app.
 import {
   type CloseReason,
   type DialTarget,
@@ -14,9 +14,10 @@ import { ClientPool } from "./client-pool.ts";
 
 /**
  * `idleMs` keeps a connection briefly after its last virtual connection closes, which every aborted
- * request causes.
+ * request causes. The number of connections follows the requests, because apps limit the streams
+ * and the memory of each connection.
  */
-const POOL = { vconnsPerConnection: 100, connectionsMax: 8, idleMs: 1_000 };
+const POOL = { vconnsPerConnection: 100, connectionsMax: Infinity, idleMs: 1_000 };
 
 export class AppConnections implements Network {
   readonly scratch: Scratch;

@@ -6,7 +6,7 @@ import type { Http2Deps } from "../thread-state.ts";
 export interface ClientPoolConfig extends ClientOptions {
   /**
    * Virtual connections per connection before another is dialled. At `connectionsMax` they are
-   * spread evenly instead.
+   * spread evenly instead, up to the server's limit.
    */
   readonly vconnsPerConnection: number;
   readonly connectionsMax: number;
@@ -50,7 +50,7 @@ export class ClientPool {
     const vconns = least?.vconnCount ?? 0;
     const isFull = settings.streamsMax !== undefined && vconns >= settings.streamsMax;
     const isBusy = vconns >= vconnsPerConnection && dialled.length < connectionsMax;
-    if (least !== undefined && !isFull && !isBusy) return least;
+    if (least !== undefined && !isFull && !isBusy && !least.isAtStreamLimit) return least;
     return this.#dial(key, dial, dialled, settings);
   }
 

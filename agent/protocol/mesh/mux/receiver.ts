@@ -5,18 +5,13 @@
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import { EDIT_HEADROOM, type MeshPeer, type Scratch } from "../../../base/net/net.ts";
 import { NO_BYTES } from "../../../base/net/relay-state.ts";
-import { BUFFER_BYTES_MIN } from "../../../base/net/window-budget.ts";
+import { BUFFER_BYTES_MIN, KERNEL_BYTES } from "../../../base/net/window-budget.ts";
 import { FRAME, type FrameKind, PAYLOAD_BYTES_MAX, WINDOW_BYTES } from "./frame.ts";
 import { ReceiveBuffer } from "./receive-buffer.ts";
 import { shareOf } from "./session-window.ts";
 import { WindowTuner, type WindowTunerDeps } from "./window-tuner.ts";
 
 export const STAGE_BYTES = PAYLOAD_BYTES_MAX + EDIT_HEADROOM;
-/**
- * A lowered window grows only after this many bytes. Until the kernel's buffers are full, a stalled
- * reader looks like a fast one.
- */
-const KERNEL_BYTES = 1 << 20;
 
 export interface ReceiverDeps extends WindowTunerDeps {
   /**

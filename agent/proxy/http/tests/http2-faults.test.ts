@@ -3,7 +3,7 @@
 // steps of the agent's streams, then once for each step and fault. Every stream must end within the
 // agent's deadlines, and nothing may stay open, lent, borrowed or counted.
 import { describe, expect, test } from "bun:test";
-import { countLent } from "../../../../test/support/base/buffer-leaks.ts";
+import { countLeft } from "../../../../test/support/base/buffer-leaks.ts";
 import type { Http2End } from "../../../../test/support/http/http2-end.ts";
 import { ClientHop, type HopOptions, ServerHop } from "../../../../test/support/http/http2-hop.ts";
 import {
@@ -51,9 +51,9 @@ function run<H extends AnyHop>(
   const counts: (() => number)[] = [];
   const lent: (() => number)[] = [];
   const prepare = (mesh: MeshFixture): void => {
-    for (const { plane } of [mesh.client, mesh.server]) {
-      counts.push(countBorrowed(plane.context));
-      lent.push(countLent(plane.context.buffers));
+    for (const host of [mesh.client, mesh.server]) {
+      counts.push(countBorrowed(host.plane.context));
+      lent.push(countLeft(host));
     }
     steps.watch(mesh.fabric, (step) => steps.reach(step));
   };
