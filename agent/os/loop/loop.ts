@@ -185,7 +185,10 @@ export class Loop implements Clock {
    */
   lingeringStreams = 0;
   /** Limits the reads of plain TCP streams, and their queues in the kernel. */
-  budget: Pick<WindowBudget, "bufferBytesMax" | "addBacklog"> = { bufferBytesMax: 65_536, addBacklog() {} };
+  budget: Pick<WindowBudget, "bufferBytesMax" | "addBacklog"> = {
+    bufferBytesMax: 65_536,
+    addBacklog() {},
+  };
   /** Called before a stream's close() sends a reset. */
   onReset: (fd: number) => void = () => {};
   /**

@@ -256,7 +256,10 @@ export class TlsStream implements Stream {
   }
   /** Returns false if the chunk stays in use, because the handler has paused. */
   #deliverFromArena(chunk: Uint8Array): boolean {
-    const { arena: { bytes }, budget } = this.#loop;
+    const {
+      arena: { bytes },
+      budget,
+    } = this.#loop;
     const isSmall = chunk.length <= BUFFER_BYTES_MIN;
     const partBytes = isSmall ? chunk.length : Math.min(RECEIVE_BYTES, budget.bufferBytesMax);
     for (let at = 0; at < chunk.length; at += partBytes) {

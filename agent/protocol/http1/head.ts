@@ -51,9 +51,9 @@ export class Head {
    * The nameBitOf() bits of all names. A quick filter, because most lookups are for absent fields.
    */
   nameBits = 0;
-  readonly fields: Int32Array;
+  fields: Int32Array;
   /** 1 for fields that are not forwarded: hop-by-hop fields and those removed with drop(). */
-  readonly dropped: Uint8Array;
+  dropped: Uint8Array;
   droppedCount = 0;
   /** The Content-Length, or -1 if absent. */
   contentLength = -1;

@@ -1,6 +1,8 @@
 // A queue of copied bytes that a virtual connection's reader is not ready for. Content is stored
 // without framing and fills each chunk. The flow control windows therefore bound the memory, even
 // if content arrives byte by byte.
+import { FRAME_BYTES_MAX } from "./frames/frame.ts";
+import type { FrameBuffers } from "./frames/frame-buffers.ts";
 
 /**
  * `text` is a head or the end of a body. The others count for flow control, and `chunked` content
@@ -14,13 +16,14 @@ export interface QueuedChunk {
   end: number;
 }
 
-const COALESCE_BYTES = 2_048;
-
 export class ChunkQueue {
   readonly #chunks: QueuedChunk[] = [];
   readonly #chunkBytesMax: number;
+  readonly #buffers: FrameBuffers;
 
-  constructor(chunkBytesMax: number) {
+  /** The caller may return the bytes of a removed chunk to `buffers`. */
+  constructor(chunkBytesMax: number, buffers: FrameBuffers) {
+    this.#buffers = buffers;
     this.#chunkBytesMax = chunkBytesMax;
   }
 
@@ -31,16 +34,20 @@ export class ChunkQueue {
   add(bytes: Uint8Array, start: number, end: number, kind: ChunkKind): void {
     for (let at = start; at < end; ) {
       let last = this.#chunks.at(-1);
-      if (last?.kind !== kind || last.end === last.bytes.length) {
-        const size = Math.min(Math.max(end - at, COALESCE_BYTES), this.#chunkBytesMax);
-        last = { kind, bytes: new Uint8Array(size), end: 0 };
+      if (last?.kind !== kind || this.#roomIn(last) === 0) {
+        const size = Math.min(end - at, FRAME_BYTES_MAX);
+        last = { kind, bytes: this.#buffers.take(size), end: 0 };
         this.#chunks.push(last);
       }
-      const count = Math.min(end - at, last.bytes.length - last.end);
+      const count = Math.min(end - at, this.#roomIn(last));
       last.bytes.set(bytes.subarray(at, at + count), last.end);
       last.end += count;
       at += count;
     }
+  }
+
+  #roomIn({ bytes, end }: QueuedChunk): number {
+    return Math.min(bytes.length, this.#chunkBytesMax) - end;
   }
 
   shift(): QueuedChunk | undefined {

@@ -80,6 +80,11 @@ export class ClientConnection extends Http2Connection {
     return this.peer.streamsMax > 0 && this.#all.size >= this.peer.streamsMax;
   }
 
+  /** Assumes the limit of another connection to the same server, until the server sends one. */
+  inheritStreamLimit(other: ClientConnection): void {
+    this.peer.streamsMax = Math.min(this.peer.streamsMax, other.peer.streamsMax || Infinity);
+  }
+
   get isConnecting(): boolean {
     return this.state === "connecting";
   }

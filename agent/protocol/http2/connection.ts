@@ -83,7 +83,8 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
         if (this.state === "open") this.out.word(FRAME.windowUpdate, id, bytes);
       },
       streams: this.vconns,
-      share: () => `${networkOf(this.peerAddress)} ${this.isServer ? this.localEnd : this.peerPort}`,
+      share: () =>
+        `${networkOf(this.peerAddress)} ${this.isServer ? this.localEnd : this.peerPort}`,
       sendBaseWindow: (bytes) => {
         this.#sendSettings([[SETTING.initialWindowSize, bytes]]);
         this.soon(() => {
@@ -92,7 +93,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       },
     });
     this.out = new FrameWriter({
-      buffers: deps.writeBuffers,
+      buffers: deps.frameBuffers,
       budget: deps.budget,
       soon: (task) => deps.soon(task),
       onOverflow: () => this.fail(CODE.enhanceYourCalm, "slow_read"),

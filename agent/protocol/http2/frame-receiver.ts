@@ -15,6 +15,7 @@ import {
   STREAM_ID_MAX,
   WINDOW_MAX,
 } from "./frames/frame.ts";
+import type { FrameBuffers } from "./frames/frame-buffers.ts";
 import { type FrameEvents, FrameReader } from "./frames/frame-reader.ts";
 import { HpackDecoder } from "./hpack/decoder.ts";
 import { FIELD_BYTES_MAX, type FieldList } from "./hpack/field-list.ts";
@@ -42,7 +43,7 @@ interface Block {
 }
 
 export abstract class FrameReceiver implements FrameEvents {
-  protected readonly reader = new FrameReader(this);
+  protected readonly reader: FrameReader;
   protected readonly guard: FloodGuard;
   readonly #fields: FieldList;
   readonly #decoder = new HpackDecoder();
@@ -64,7 +65,9 @@ export abstract class FrameReceiver implements FrameEvents {
     now(): number;
     readonly fields: FieldList;
     readonly arrivals: { messages: number };
+    readonly frameBuffers: FrameBuffers;
   }) {
+    this.reader = new FrameReader(this, deps.frameBuffers);
     this.#fields = deps.fields;
     this.#arrivals = deps.arrivals;
     this.guard = new FloodGuard(() => deps.now());

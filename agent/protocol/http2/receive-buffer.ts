@@ -79,6 +79,7 @@ export class ReceiveBuffer {
   resume(): void {
     if (!this.#isPaused) return;
     this.#isPaused = false;
+    this.sendDueCredit();
     this.#scheduleDelivery();
   }
 
@@ -133,8 +134,9 @@ export class ReceiveBuffer {
    */
   deliver(bytes: Uint8Array, start: number, end: number, kind: "text" | "content"): void {
     if (this.#withhold(bytes, start, end, kind)) return;
-    if (kind === "content") this.consumed(end - start);
+    if (kind === "content") this.window.consumed(end - start);
     this.#vconn.handler.onData(this.#vconn, bytes, start, end);
+    if (kind === "content") this.sendDueCredit();
   }
 
   /** Queues or discards bytes that the handler cannot take now. Returns false if it can. */
@@ -145,7 +147,7 @@ export class ReceiveBuffer {
       return true;
     }
     if (this.#vconn.tunnel === "asked" && content > 0) {
-      this.#early ??= new ChunkQueue(this.#chunkBytesMax);
+      this.#early ??= new ChunkQueue(this.#chunkBytesMax, this.#wire.deps.frameBuffers);
       this.#early.add(bytes, start, end, kind);
     } else if (this.#mustQueue) this.#enqueue(bytes, start, end, kind);
     else return false;
@@ -158,7 +160,7 @@ export class ReceiveBuffer {
   }
 
   #enqueue(bytes: Uint8Array, start: number, end: number, kind: ChunkKind): void {
-    this.#queue ??= new ChunkQueue(this.#chunkBytesMax);
+    this.#queue ??= new ChunkQueue(this.#chunkBytesMax, this.#wire.deps.frameBuffers);
     this.#queue.add(bytes, start, end, kind);
   }
 
@@ -171,8 +173,9 @@ export class ReceiveBuffer {
       copy(CHUNK_END, 0, CHUNK_END.length, stage, to);
       to += CHUNK_END.length;
     }
-    if (kind !== "text") this.consumed(end - start);
+    if (kind !== "text") this.window.consumed(end - start);
     this.#vconn.handler.onData(this.#vconn, stage, from, to);
+    if (kind !== "text") this.sendDueCredit();
   }
 
   /** Delivers the queue until the handler pauses. */
@@ -183,6 +186,7 @@ export class ReceiveBuffer {
       const chunk = this.#queue?.shift();
       if (chunk === undefined) break;
       this.#deliverStaged(chunk.bytes, 0, chunk.end, chunk.kind);
+      this.#wire.deps.frameBuffers.give(chunk.bytes);
     }
     this.settle();
     if (!this.isEmpty || !vconn.isOpen) return;
@@ -195,12 +199,15 @@ export class ReceiveBuffer {
     else if (vconn.streamId === 0) this.#wire.onIdle(vconn);
   }
 
+  /** A paused handler still holds the last bytes, so their credit waits until it resumes. */
   sendDueCredit(): void {
-    this.window.sendDueCredit(this.#receivingId, this.#vconn.expectedBytes);
+    if (!this.#isPaused) this.window.sendDueCredit(this.#receivingId, this.#vconn.expectedBytes);
   }
 
   /** Returns flow control credit for this many bytes. */
   consumed(bytes: number): void {
-    if (bytes > 0) this.window.consumed(bytes, this.#receivingId, this.#vconn.expectedBytes);
+    if (bytes === 0) return;
+    this.window.consumed(bytes);
+    this.sendDueCredit();
   }
 }

@@ -4,7 +4,7 @@ import type { Scratch } from "../../base/net/net.ts";
 import type { WindowBudget } from "../../base/net/window-budget.ts";
 import { HEAD_LIMITS, type HeadLimits, RequestHead, ResponseHead } from "../http1/head.ts";
 import { MessageFacts } from "./frames/field-rules.ts";
-import { WriteBuffers } from "./frames/write-buffers.ts";
+import { FrameBuffers } from "./frames/frame-buffers.ts";
 import { FieldList } from "./hpack/field-list.ts";
 import { NestedInput } from "./nested-input.ts";
 
@@ -28,7 +28,7 @@ export interface Http2Deps {
   /** A staging buffer of at least 16 KiB plus EDIT_HEADROOM. */
   readonly stage: Scratch;
   readonly nested: NestedInput;
-  readonly writeBuffers: WriteBuffers;
+  readonly frameBuffers: FrameBuffers;
   readonly fields: FieldList;
   readonly facts: MessageFacts;
   /**
@@ -59,7 +59,7 @@ export const sharedByThread = (
 ): Http2Deps => ({
   ...deps,
   nested: new NestedInput(),
-  writeBuffers: new WriteBuffers(),
+  frameBuffers: new FrameBuffers(),
   fields: new FieldList(headersMax),
   headLimits: {
     ...HEAD_LIMITS,

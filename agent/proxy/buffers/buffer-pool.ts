@@ -18,7 +18,10 @@ export class BufferPool {
   readonly #poisons: boolean;
   readonly #budget: Pick<WindowBudget, "addBacklog" | "bufferBytesMax">;
 
-  constructor(config: { poisons: boolean }, budget: Pick<WindowBudget, "addBacklog" | "bufferBytesMax">) {
+  constructor(
+    config: { poisons: boolean },
+    budget: Pick<WindowBudget, "addBacklog" | "bufferBytesMax">,
+  ) {
     this.#budget = budget;
     this.#poisons = config.poisons;
   }

@@ -230,7 +230,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     this.isIdempotent = isIdempotent(head.method);
     this.isLogin = requestsLogin(head);
     if (this.#context.deps.accessLog.isOn) {
-      this.#spareEntry ??= new RequestEntry(head.dropped.length);
+      this.#spareEntry ??= new RequestEntry();
       this.entry = this.#spareEntry;
       this.entry.begin(head);
     }

@@ -189,11 +189,13 @@ describe("the peer's flow-control windows", () => {
   test("5.1.2 the agent respects an app's MAX_CONCURRENT_STREAMS, also when it is lowered", () => {
     const hop = new ClientHop().request();
     const app = hop.app();
-    app.setting(SETTING.maxConcurrentStreams, 2);
+    app.setting(SETTING.maxConcurrentStreams, 0); // at another limit, the agent would dial again
     hop.pass();
     app.take();
     const clients = [hop.dial(), hop.dial(), hop.dial()];
     for (const client of clients) client.send(GET);
+    hop.pass();
+    app.setting(SETTING.maxConcurrentStreams, 2);
     hop.pass();
     const begun = (): string[] =>
       app.take().flatMap((line) => /^HEADERS (\d+)/.exec(line)?.[1] ?? []);

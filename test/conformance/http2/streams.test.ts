@@ -450,7 +450,7 @@ describe("legal app behaviour is tolerated", () => {
 
   test("5.1.2, 8.7: a request queued for a stream moves to a new connection when the old one ends", () => {
     const hop = new ClientHop().request();
-    hop.app().setting(SETTING.maxConcurrentStreams, 1);
+    hop.app().setting(SETTING.maxConcurrentStreams, 0);
     hop.pass();
     hop.client = hop.dial();
     hop.client.send(POST);

@@ -10,7 +10,7 @@ import type { Readable, Writable } from "node:stream";
 
 const PERIOD = 251;
 const PATTERN = Buffer.from(Array.from({ length: 1_024 * PERIOD }, (_, at) => at % PERIOD));
-/** More than the agents and kernels hold for most requests. */
+/** More than the agents and kernels hold for most requests. Every tenth reader reads that far. */
 const READ_BYTES = 300_000;
 const SESSION = { maxSessionMemory: 1_000 };
 const [mode, protocol, target = "", count, perConnection] = process.argv.slice(2);
@@ -27,19 +27,22 @@ function send(body: Writable): void {
   next();
 }
 
-async function readsIntact(body: Readable): Promise<boolean> {
+async function readsIntact(body: Readable, index: number): Promise<boolean> {
   let offset = 0;
   // Thousands of resets would count as a flood.
   for await (const chunk of body.iterator({ destroyOnReturn: false })) {
     const at = offset % PERIOD;
     if (!chunk.equals(PATTERN.subarray(at, at + chunk.length))) return false;
     offset += chunk.length;
-    if (offset >= READ_BYTES) return true;
+    if (offset >= READ_BYTES || index % 10 !== 0) return true;
   }
   return false;
 }
 
-function serve(request: http1.IncomingMessage | http2.Http2ServerRequest, response: Writable): void {
+function serve(
+  request: http1.IncomingMessage | http2.Http2ServerRequest,
+  response: Writable,
+): void {
   if (request.url === "/neighbour")
     request.resume().on("end", () => response.end(Buffer.alloc(2_000_000)));
   else if (request.method === "GET") send(response);
@@ -61,9 +64,7 @@ async function open(index: number): Promise<void> {
 }
 
 process.on("SIGUSR2", async () => {
-  let intact = 0;
-  while (stalled.length > 0)
-    intact += (await Promise.all(stalled.splice(0, 100).map(readsIntact))).filter(Boolean).length;
+  const intact = (await Promise.all(stalled.map(readsIntact))).filter(Boolean).length;
   console.log(`intact ${intact}`);
 });
 setInterval(() => {

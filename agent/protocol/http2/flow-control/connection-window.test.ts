@@ -10,6 +10,7 @@ import {
 } from "../../../../test/support/http/http2-link.ts";
 import { BUFFER_BYTES_MIN } from "../../../base/net/window-budget.ts";
 import { ChunkQueue } from "../chunk-queue.ts";
+import { FrameBuffers } from "../frames/frame-buffers.ts";
 import { ConnectionWindow } from "./connection-window.ts";
 import { WINDOWS } from "./window-sizes.ts";
 
@@ -153,7 +154,14 @@ test.each([
 test("a peer that ignores a lowered window runs out of credit, and a new stream gets its own", () => {
   const [budget, streams] = [new TestWindowBudget(), { size: 200 }];
   budget.addBacklog(EXHAUSTED_BYTES);
-  const window = new ConnectionWindow(WINDOWS, { budget, streams, now: () => 0, share: () => "", sendCredit() {}, sendBaseWindow() {} });
+  const window = new ConnectionWindow(WINDOWS, {
+    budget,
+    streams,
+    now: () => 0,
+    share: () => "",
+    sendCredit() {},
+    sendBaseWindow() {},
+  });
   window.onSettingsSent("");
   let bytes = 0;
   for (; bytes < 3 * MB && window.take(8); bytes += 8) window.queued(8);
@@ -199,7 +207,7 @@ test("data that outlives its connection stays in the budget until it is read", (
 });
 
 test("queued content takes no more memory than its size, whatever the sizes of its frames", () => {
-  const [queue, bytes] = [new ChunkQueue(16_384), new Uint8Array(4_096)];
+  const [queue, bytes] = [new ChunkQueue(16_384, new FrameBuffers()), new Uint8Array(4_096)];
   for (let i = 0; i < 200; i++) queue.add(bytes, 0, i % 2 === 0 ? 1 : 4_096, "chunked");
   const allocated = queue.takeAll().reduce((sum, chunk) => sum + chunk.bytes.length, 0);
   expect(allocated).toBeLessThan(101 * 4_097);

@@ -49,21 +49,23 @@ export class StreamWindow {
     return this.#creditBytes >= 0;
   }
 
-  /**
-   * Records delivered bytes. `id` is 0 if the stream needs no more credit. `expectedBytes` is the
-   * content that has not arrived yet, or Infinity.
-   */
-  consumed(bytes: number, id: number, expectedBytes: number): void {
+  /** Records delivered bytes. */
+  consumed(bytes: number): void {
     const hasGrown = this.#growthBytes > 0;
     this.#connection.consumed(bytes, !hasGrown);
     this.#consumedBytes += bytes;
-    this.sendDueCredit(id, expectedBytes);
   }
 
-  /** Returns credit once enough is consumed. For the arguments, see consumed(). */
+  /**
+   * Returns credit once enough is consumed. `id` is 0 if the stream needs no more credit.
+   * `expectedBytes` is the content that has not arrived yet, or Infinity.
+   */
   sendDueCredit(id: number, expectedBytes: number): void {
     const { baseBytes, initial } = this.#connection;
-    const dueBytes = Math.max(baseBytes >> 1, Math.min(this.#growthBytes >> 3, initial.connection >> 2));
+    const dueBytes = Math.max(
+      baseBytes >> 1,
+      Math.min(this.#growthBytes >> 3, initial.connection >> 2),
+    );
     if (id !== 0 && this.#consumedBytes >= dueBytes) this.#update(id, expectedBytes);
   }
 

@@ -8,6 +8,7 @@ import {
   type Frame,
   readFrameHeader,
 } from "./frame.ts";
+import { FrameBuffers } from "./frame-buffers.ts";
 
 export interface FrameEvents {
   /**
@@ -27,6 +28,7 @@ export interface FrameEvents {
 
 export class FrameReader {
   readonly #events: FrameEvents;
+  readonly #buffers: FrameBuffers;
   readonly #frame: Frame = { length: 0, kind: 0, flags: 0, stream: 0 };
   readonly #header = new Uint8Array(FRAME_HEADER_BYTES);
   #headerBytes = 0;
@@ -35,7 +37,8 @@ export class FrameReader {
   #payloadBytes = 0;
   #isStopped = false;
 
-  constructor(events: FrameEvents) {
+  constructor(events: FrameEvents, buffers = new FrameBuffers()) {
+    this.#buffers = buffers;
     this.#events = events;
   }
 
@@ -86,20 +89,22 @@ export class FrameReader {
       this.frames++;
       this.#events.onFrame(this.#frame, bytes, at, at + length, at + length === end);
       return at + length;
-    } else this.#payload = new Uint8Array(length);
+    } else this.#payload = this.#buffers.take(length);
     return at;
   }
 
   #gather(bytes: Uint8Array, start: number, end: number): number {
     const payload = this.#payload as Uint8Array;
-    const count = Math.min(end - start, payload.length - this.#payloadBytes);
+    const { length } = this.#frame;
+    const count = Math.min(end - start, length - this.#payloadBytes);
     payload.set(bytes.subarray(start, start + count), this.#payloadBytes);
     this.#payloadBytes += count;
-    if (this.#payloadBytes === payload.length) {
+    if (this.#payloadBytes === length) {
       this.#payload = undefined;
       this.#payloadBytes = 0;
       this.frames++;
-      this.#events.onFrame(this.#frame, payload, 0, payload.length, false);
+      this.#events.onFrame(this.#frame, payload, 0, length, false);
+      this.#buffers.give(payload);
     }
     return start + count;
   }

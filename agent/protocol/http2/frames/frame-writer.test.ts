@@ -6,7 +6,7 @@ import type { Stream } from "../../../base/net/net.ts";
 import { FRAME } from "./frame.ts";
 import { FrameReader } from "./frame-reader.ts";
 import { FrameWriter } from "./frame-writer.ts";
-import { WriteBuffers } from "./write-buffers.ts";
+import { FrameBuffers } from "./frame-buffers.ts";
 
 /** A fake stream that accepts up to `takes` bytes per write, and keeps copies. */
 class Peer {
@@ -34,7 +34,7 @@ class Peer {
   }
 }
 
-class CountingBuffers extends WriteBuffers {
+class CountingBuffers extends FrameBuffers {
   lent = 0;
   override take(bytes: number): Uint8Array {
     this.lent++;
@@ -46,7 +46,11 @@ class CountingBuffers extends WriteBuffers {
   }
 }
 
-function writerTo(peer: Peer, buffers: WriteBuffers, budget = new TestWindowBudget()): { writer: FrameWriter; runTasks(): void } {
+function writerTo(
+  peer: Peer,
+  buffers: FrameBuffers,
+  budget = new TestWindowBudget(),
+): { writer: FrameWriter; runTasks(): void } {
   const tasks: (() => void)[] = [];
   const fail = (): never => {
     throw new Error("overflow");
@@ -68,7 +72,7 @@ function writerTo(peer: Peer, buffers: WriteBuffers, budget = new TestWindowBudg
 
 test("frames of two connections that share buffers arrive whole and in order despite partial writes", () => {
   const random = new SeededRandom(11);
-  const buffers = new WriteBuffers();
+  const buffers = new FrameBuffers();
   const peers = [new Peer(), new Peer()];
   const ends = peers.map((peer) => writerTo(peer, buffers));
   const sent: string[][] = [[], []];
@@ -114,7 +118,7 @@ test("a connection with no or few unsent bytes holds no shared buffer", () => {
 
 test.each(["flush", "stop"] as const)("unsent frames count as backlog until %s()", (end) => {
   const [peer, budget] = [new Peer(), new TestWindowBudget()];
-  const { writer } = writerTo(peer, new WriteBuffers(), budget);
+  const { writer } = writerTo(peer, new FrameBuffers(), budget);
   peer.takes = 0;
   writer.data(1, new Uint8Array(50_000), 0, 50_000, false);
   expect(budget.used).toBeGreaterThan(50_000);

@@ -12,7 +12,7 @@ import {
   writeFrameHeader,
   writeWord,
 } from "./frame.ts";
-import type { WriteBuffers } from "./write-buffers.ts";
+import type { FrameBuffers } from "./frame-buffers.ts";
 
 const OUT_BYTES = 65_536;
 const OUT_BYTES_MAX = 262_144;
@@ -22,7 +22,7 @@ const FLUSH_BYTES = 32_768;
 const WAITING_BYTES = 16_384;
 
 export interface WriterDeps {
-  readonly buffers: WriteBuffers;
+  readonly buffers: FrameBuffers;
   readonly budget: Pick<WindowBudget, "addBacklog" | "bufferBytesMax">;
   soon(task: () => void): void;
   /** Called when OUT_BYTES_MAX is exceeded. Never called during a call from a stream's owner. */
@@ -175,8 +175,7 @@ export class FrameWriter {
 
   #grow(bytes: number): void {
     const before = this.bytes;
-    const size = Math.max(bytes, 2 * before.length);
-    this.bytes = this.#isBlocked ? new Uint8Array(size) : this.#deps.buffers.take(size);
+    this.bytes = this.#deps.buffers.take(Math.max(bytes, 2 * before.length));
     if (this.#end > 0) this.bytes.set(before.subarray(0, this.#end));
     this.#deps.buffers.give(before);
     this.#countBacklog();
@@ -217,7 +216,7 @@ export class FrameWriter {
   #compact(): void {
     const { bytes } = this;
     const left = this.#end - this.#start;
-    if (left <= WAITING_BYTES && bytes.length > WAITING_BYTES) {
+    if (left <= WAITING_BYTES && bytes.length > 2 * left) {
       this.bytes = bytes.slice(this.#start, this.#end);
       this.#deps.buffers.give(bytes);
     } else if (this.#start < left) return;

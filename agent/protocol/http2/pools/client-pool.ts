@@ -51,7 +51,9 @@ export class ClientPool {
     const isFull = settings.streamsMax !== undefined && vconns >= settings.streamsMax;
     const isBusy = vconns >= vconnsPerConnection && dialled.length < connectionsMax;
     if (least !== undefined && !isFull && !isBusy && !least.isAtStreamLimit) return least;
-    return this.#dial(key, dial, dialled, settings);
+    const connection = this.#dial(key, dial, dialled, settings);
+    if (least !== undefined) connection.inheritStreamLimit(least);
+    return connection;
   }
 
   /**

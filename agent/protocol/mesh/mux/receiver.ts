@@ -45,6 +45,8 @@ export class Receiver {
   credit = WINDOW_BYTES;
   end: "none" | "pending" | "delivered" = "none";
   isPaused = false;
+  /** Under a lowered window, the bytes that a paused owner holds get their credit in catchUp(). */
+  withholdsCredit = false;
   readonly #stream: ReceivingStream;
   /** Undefined while it would be empty. */
   #buffer: ReceiveBuffer | undefined;
@@ -99,6 +101,7 @@ export class Receiver {
       this.#countBacklog();
       this.#deliver(bytes, start, start + count);
     }
+    if (this.withholdsCredit) this.#sendDueCredit();
   }
 
   /** Gives the peer all the credit that the window allows. */
@@ -149,12 +152,18 @@ export class Receiver {
   }
 
   #deliver(bytes: Uint8Array, start: number, end: number): void {
+    this.#stream.deliver(bytes, start, end);
+    this.#sendDueCredit();
+  }
+
+  #sendDueCredit(): void {
     const stream = this.#stream;
-    stream.deliver(bytes, start, end);
     const owedBytes = this.#owedBytes;
     if (owedBytes < this.#windowBytes / 4 || !stream.isAttached || this.end !== "none") return;
     const { baseWindowBytes } = stream;
     const isLowered = baseWindowBytes < WINDOW_BYTES;
+    this.withholdsCredit = isLowered && this.isPaused;
+    if (this.withholdsCredit) return;
     this.#readWhileLowered = isLowered ? this.#readWhileLowered + owedBytes : 0;
     if (!isLowered || this.#readWhileLowered > KERNEL_BYTES)
       this.#startTuner().onRead(owedBytes, stream.measureRttMs(), baseWindowBytes);

@@ -233,7 +233,8 @@ export class MuxStream implements Stream {
     const { receiver } = this;
     if (!receiver.isPaused) return;
     receiver.isPaused = false;
-    if (receiver.isBuffering || receiver.end === "pending" || this.#owesPong || this.hasFailed)
+    const isBehind = receiver.isBuffering || receiver.withholdsCredit;
+    if (isBehind || receiver.end === "pending" || this.#owesPong || this.hasFailed)
       this.deps.soon(() => this.catchUp());
   }
 

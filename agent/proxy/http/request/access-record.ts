@@ -24,7 +24,7 @@ export class RequestEntry {
   responseStartMs: number | undefined;
   /** When the last byte of the request arrived. 0 if it has no body. */
   requestEndMs: number | undefined;
-  readonly request: HeadCopy;
+  readonly request = new HeadCopy();
   response: HeadCopy | undefined;
   /** Offsets in `request`, which begins with the method. */
   #methodEnd = 0;
@@ -35,10 +35,6 @@ export class RequestEntry {
   /** The id generated for a request that had none. The next hop logs the same id. */
   readonly #madeId = new Uint8Array(REQUEST_ID_CHARS);
   #hasMadeId = false;
-
-  constructor(headersMax: number) {
-    this.request = new HeadCopy(headersMax);
-  }
 
   begin(head: RequestHead): void {
     const { start } = head;
@@ -72,7 +68,7 @@ export class RequestEntry {
   }
 
   keepResponse(head: ResponseHead): void {
-    this.response ??= new HeadCopy(head.dropped.length);
+    this.response ??= new HeadCopy();
     this.response.copyFrom(head);
   }
 

@@ -2,23 +2,32 @@
 // memory is reused, and strings are made only for requests that are logged. So an errors-only log
 // costs a successful request little more than this copy.
 import { copyBytes } from "../../../base/copy-bytes.ts";
+import { NO_BYTES } from "../../../base/net/relay-state.ts";
 import { Head } from "../../../protocol/http1/head.ts";
 
 /** A larger head gets a buffer that is used only once. */
 const BUFFER_BYTES = 2_048;
 
 export class HeadCopy extends Head {
-  readonly #buffer = new Uint8Array(BUFFER_BYTES);
+  #buffer: Uint8Array = NO_BYTES;
 
-  constructor(headersMax: number) {
-    super(headersMax, []);
+  /** The arrays grow on demand, because thousands of requests may be open for a long time. */
+  constructor(fieldCount = 0) {
+    super(fieldCount, []);
   }
 
   copyFrom(head: Head): void {
     const { start, headEnd, fieldCount, fields, dropped } = head;
-    this.forget(headEnd - start > BUFFER_BYTES ? new Uint8Array(headEnd - start) : this.#buffer, 0);
+    const length = headEnd - start;
+    const bytes = length > this.#buffer.length ? new Uint8Array(length) : this.#buffer;
+    if (length <= BUFFER_BYTES) this.#buffer = bytes;
+    this.forget(bytes, 0);
+    if (fieldCount > this.dropped.length) {
+      this.fields = new Int32Array(4 * fieldCount);
+      this.dropped = new Uint8Array(fieldCount);
+    }
     copyBytes(head.bytes, start, headEnd, this.bytes, 0);
-    this.fieldCount = Math.min(fieldCount, this.dropped.length);
+    this.fieldCount = fieldCount;
     this.nameBits = head.nameBits;
     for (let i = 0; i < fieldCount; i++) this.dropped[i] = dropped[i] as number;
     for (let i = 0; i < fieldCount * 4; i++) this.fields[i] = (fields[i] as number) - start;

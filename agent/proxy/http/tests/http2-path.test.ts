@@ -453,7 +453,7 @@ describe("an HTTP/2 app", () => {
     expect(apps[0]?.isClosed).toBe(true);
   });
 
-  test("gets no more concurrent streams than it allows, and the others wait", () => {
+  test("gets no more concurrent streams than it allows, and the others use further connections", () => {
     const { mesh, apps } = http2Mesh();
     mesh.server.network.listen(8080, (stream) => {
       const one = new Http2End("server").attach(stream);
@@ -464,15 +464,13 @@ describe("an HTTP/2 app", () => {
     client.headers(1, GET_FIELDS);
     settle(mesh, 40);
     client.headers(3, GET_FIELDS);
+    client.headers(5, GET_FIELDS);
     settle(mesh, 40);
-    const heads = () => apps[0]?.take().filter((line) => line.startsWith("HEADERS")).length;
-    expect(heads()).toBe(1);
-    apps[0]?.headers(1, [[":status", "204"]]);
+    const heads = apps.map((app) => app.take().filter((line) => line.startsWith("HEADERS")).length);
+    expect(heads).toEqual([1, 1, 1]);
+    for (const app of apps.slice(1)) app.headers(1, [[":status", "204"]]);
     settle(mesh, 40);
-    expect(heads()).toBe(1);
-    apps[0]?.headers(3, [[":status", "204"]]);
-    settle(mesh, 40);
-    expect(client.take()).toEqual(["HEADERS 1 :status=204 END", "HEADERS 3 :status=204 END"]);
+    expect(client.take().sort()).toEqual(["HEADERS 3 :status=204 END", "HEADERS 5 :status=204 END"]);
   });
 
   test("without an agent is dialled in HTTP/2 if its port declares that", () => {

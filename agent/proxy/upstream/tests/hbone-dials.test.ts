@@ -141,7 +141,7 @@ describe("an HBONE peer", () => {
     expect(client.closed?.is).toBe("failed");
   });
 
-  test("that allows one tunnel at a time makes the next one wait", () => {
+  test("that allows one tunnel at a time gets another connection for the next", () => {
     const mesh = meshOf("tcp");
     const peers = ztunnel(mesh);
     const first = send(mesh, "one");
@@ -152,12 +152,10 @@ describe("an HBONE peer", () => {
     peer?.headers(1, [[":status", "200"]] as Fields, false);
     settle(mesh);
     expect(peer?.take().slice(-1)).toEqual(["DATA 1 one"]);
-    first.stream?.reset();
+    peers[1]?.headers(1, [[":status", "200"]] as Fields, false);
     settle(mesh);
-    peer?.headers(3, [[":status", "200"]] as Fields, false);
-    settle(mesh);
-    expect(peer?.take()).toContain("DATA 3 two");
-    expect([peers.length, second.closed]).toEqual([1, undefined]);
+    expect(peers[1]?.take()).toContain("DATA 1 two");
+    expect([first.closed, second.closed]).toEqual([undefined, undefined]);
   });
 
   test("is dialled again for new tunnels after a certificate renewal, and open tunnels stay", () => {

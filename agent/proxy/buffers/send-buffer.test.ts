@@ -1,0 +1,26 @@
+// Tests that the copies for retries follow the memory budget.
+import { expect, test } from "bun:test";
+import { TestWindowBudget } from "../../../test/support/base/window-budget.ts";
+import type { Stream } from "../../base/net/net.ts";
+import { BufferPool } from "./buffer-pool.ts";
+import { SendBuffer } from "./send-buffer.ts";
+
+const stream = { write: (_, start, end) => end - start } as Stream;
+
+test.each([
+  [60_000, 30, true],
+  [4_000, 50, true],
+  [5_000, 50, false],
+])(
+  "a request of %d bytes can be retried at a backlog of %d MiB: %p",
+  (bytes, mib, isReplayable) => {
+    const budget = new TestWindowBudget();
+    budget.addBacklog(mib << 20);
+    const buffer = new SendBuffer(new BufferPool({ poisons: false }, budget));
+    buffer.retain(65_536);
+    expect(buffer.send(stream, new Uint8Array(bytes), 0, bytes)).toBe(true);
+    expect(buffer.isReplayable).toBe(isReplayable);
+    buffer.clear();
+    expect(budget.backlog).toBe(mib << 20);
+  },
+);
