@@ -481,8 +481,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       { credentials: tlsOf(credentials, issuer) },
       {
         fetch: (request, bindings) => app.fetch(request, bindings),
-        upgrade: (request, socket, head) =>
-          (isLive(request) ? live : sessions).upgrade(request, socket, head),
+        upgrade: (request, socket, head, bindings) =>
+          (isLive(request) ? live : sessions).upgrade(request, socket, head, bindings),
         continueInBatches,
         admits: (address) => limits.connection(address) === 0,
       },
@@ -658,5 +658,6 @@ const localAddressOf = (address: string): string =>
 const tlsOf = (credentials: ServerCredentials, issuer: Issuer): TlsCredentials => ({
   keyPem: credentials.keyPem,
   chainPem: [...credentials.certificates, credentials.rootPem],
+  trustDomain: issuer.trustDomain,
   trustBundle: issuer.trustBundle,
 });

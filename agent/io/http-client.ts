@@ -16,7 +16,10 @@ export interface ClientTls {
   readonly servername?: string;
   readonly minVersion?: "TLSv1.3";
   /** Replaces the check of the host name. The chain is verified in any case. */
-  checkServerIdentity?(host: string, certificate: { subjectaltname?: string }): Error | undefined;
+  checkServerIdentity?(
+    host: string,
+    certificate: { subjectaltname?: string; raw: Uint8Array },
+  ): Error | undefined;
 }
 
 export type HttpPeer =

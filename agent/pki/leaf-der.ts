@@ -2,7 +2,15 @@
 // 2986). A burst of joins needs hundreds of them a second, and the ASN.1 library takes 14 ms per
 // pair (ADR 85). leaf-der.test.ts checks both against that library's output. This file parses no
 // DER: it recognises a CSR by writing it again and comparing the bytes.
-import { createHash, createPublicKey, type KeyObject, sign, verify } from "node:crypto";
+import {
+  createHash,
+  createPrivateKey,
+  createPublicKey,
+  type KeyObject,
+  sign,
+  verify,
+} from "node:crypto";
+import { ENDORSEMENT_HEAD, ENDORSEMENT_SIGNATURE_BYTES } from "../io/trust-anchor.ts";
 
 const hex = (text: string): Buffer => Buffer.from(text, "hex");
 
@@ -59,16 +67,30 @@ export interface LeafParts {
    */
   readonly extensions: readonly Uint8Array[];
   readonly authorityKeyIdentifier: Uint8Array;
+  /** PKCS#8 PEM of the Ed25519 key that also signs the certificate: see trust-anchor.ts. */
+  readonly endorsementKeyPem?: string | undefined;
 }
+
+/** The 32 bytes of the public key, from the PKCS#8 PEM of an Ed25519 key. */
+export const publicEndorsementKey = (keyPem: string): Buffer =>
+  Buffer.from(createPublicKey(keyPem).export({ format: "jwk" }).x ?? "", "base64url");
+
+const unsignedEndorsement = (keyPem: string): Buffer[] => [
+  hex(ENDORSEMENT_HEAD),
+  publicEndorsementKey(keyPem),
+  Buffer.alloc(ENDORSEMENT_SIGNATURE_BYTES),
+];
 
 /** Returns the certificate, signed with the issuer's key. */
 export function writeLeaf(parts: LeafParts, issuerKey: KeyObject, keyType: CaKeyType): Buffer {
   const { hash, identifier } = SIGNATURE_ALGORITHMS[keyType];
+  const { endorsementKeyPem } = parts;
   const keyId = createHash("sha1").update(parts.publicKey.subarray(-POINT_BYTES)).digest();
   const extensions = sequence(
     ...parts.extensions,
     extension(SUBJECT_KEY_IDENTIFIER, element(0x04, keyId)),
     parts.authorityKeyIdentifier,
+    ...(endorsementKeyPem === undefined ? [] : unsignedEndorsement(endorsementKeyPem)),
   );
   const body = sequence(
     hex("a003020102"), // version 3
@@ -80,6 +102,13 @@ export function writeLeaf(parts: LeafParts, issuerKey: KeyObject, keyType: CaKey
     parts.publicKey,
     element(0xa3, extensions),
   );
+  if (endorsementKeyPem !== undefined) {
+    const signatureAt = body.length - ENDORSEMENT_SIGNATURE_BYTES;
+    body.set(
+      sign(null, body.subarray(0, signatureAt), createPrivateKey(endorsementKeyPem)),
+      signatureAt,
+    );
+  }
   return signed(body, sign(hash, body, issuerKey), identifier);
 }
 

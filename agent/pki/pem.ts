@@ -27,10 +27,7 @@ export function writePem(der: Uint8Array | ArrayBuffer, label: PemLabel): string
   return `-----BEGIN ${label}-----\n${lines.join("\n")}\n-----END ${label}-----\n`;
 }
 
-/**
- * The hex SHA-256 of the certificate's DER, which join tokens pin. Undefined if the text is not a
- * PEM certificate.
- */
+/** The hex SHA-256 of the certificate's DER. Undefined if the text is not a PEM certificate. */
 export function sha256OfCertificate(certificatePem: string): string | undefined {
   const der = readPem(certificatePem, "CERTIFICATE");
   return der === undefined ? undefined : sha256Hex(der);

@@ -8,7 +8,7 @@ import {
   type Successor,
 } from "../api/session/trust.ts";
 import { httpRequest, targetOf } from "../io/http-client.ts";
-import { sha256OfCertificate } from "./pem.ts";
+import { sha256OfAnchor } from "../io/trust-anchor.ts";
 
 const LIMITS = { timeoutMs: 5_000, bytesMax: 1_048_576 };
 
@@ -27,10 +27,7 @@ export async function findSuccessor(
 ): Promise<Successor | undefined> {
   let found: Successor | undefined;
   for (const { rootPem, ...signed } of retired) {
-    if (
-      rootPem !== found?.successorPem &&
-      !trusted.some((one) => one === sha256OfCertificate(rootPem))
-    )
+    if (rootPem !== found?.successorPem && !trusted.some((one) => one === sha256OfAnchor(rootPem)))
       continue;
     const { verifySigned } = await import("./server-signature.ts");
     const { readCertificate } = await import("./verify-chain.ts");

@@ -1,7 +1,8 @@
-// The trust bundle: the root certificates of a trust domain. It is replaced as a whole, and
+// The trust bundle: the trust anchors of a trust domain. It is replaced as a whole, and
 // identified by a hash so that holders can check whether theirs is current.
 import { err, ok, type Result } from "../base/result.ts";
-import { PEM_BYTES_MAX, readPem, sha256OfCertificate } from "./pem.ts";
+import { isEndorsed, isSystemIdentity, rootOf, sha256OfAnchor } from "../io/trust-anchor.ts";
+import { PEM_BYTES_MAX, readPem } from "./pem.ts";
 import { sha256Hex } from "./sha256.ts";
 
 export const ROOTS_MAX = 16;
@@ -9,13 +10,13 @@ export const ROOTS_MAX = 16;
 /** The plain data, as it is stored and passed to TLS. */
 export interface TrustRoots {
   readonly trustDomain: string;
-  /** PEM, one certificate each. */
+  /** Trust anchors: the PEM of a root and of its endorsement key (agent/io/trust-anchor.ts). */
   readonly roots: readonly string[];
 }
 
 export class TrustBundle implements TrustRoots {
   readonly trustDomain: string;
-  /** DER in base64 -> PEM. */
+  /** By sha256OfAnchor(). */
   #roots: ReadonlyMap<string, string> = new Map();
   #hash: string | undefined;
 
@@ -29,7 +30,7 @@ export class TrustBundle implements TrustRoots {
 
   /** Hex SHA-256 over the sorted hashes of the roots, so equal sets have equal hashes. */
   get hash(): string {
-    this.#hash ??= hashOfRoots(this.roots.map((root) => sha256OfCertificate(root) ?? ""));
+    this.#hash ??= hashOfRoots([...this.#roots.keys()]);
     return this.#hash;
   }
 
@@ -42,13 +43,13 @@ export class TrustBundle implements TrustRoots {
     if (roots.length > ROOTS_MAX) return err(`a trust bundle has at most ${ROOTS_MAX} roots`);
     const parsed = new Map<string, string>();
     for (const root of roots) {
-      const der = readPem(root, "CERTIFICATE");
-      if (der === undefined)
+      const hash = readPem(rootOf(root), "CERTIFICATE") && sha256OfAnchor(root);
+      if (hash === undefined)
         return err(`a root is not a PEM certificate of at most ${PEM_BYTES_MAX} bytes`);
-      parsed.set(Buffer.from(der).toString("base64"), root);
+      parsed.set(hash, root);
     }
     const before = this.#roots;
-    if (parsed.size === before.size && [...parsed.keys()].every((der) => before.has(der)))
+    if (parsed.size === before.size && [...parsed.keys()].every((hash) => before.has(hash)))
       return ok(false);
     this.#roots = parsed;
     this.#hash = undefined;
@@ -56,14 +57,20 @@ export class TrustBundle implements TrustRoots {
   }
 }
 
-/** Whether the root signed the last certificate of a PEM chain. It validates nothing else. */
-export function endsAtRoot(certificates: readonly string[], rootPem: string): boolean {
+/**
+ * Whether the anchor's root signed the last certificate of a PEM chain, and its key endorsed a
+ * system identity. It validates nothing else.
+ */
+export function endsAtRoot(certificates: readonly string[], anchor: string): boolean {
   const { X509Certificate } = process.getBuiltinModule("node:crypto");
   try {
-    const [last, root] = [
+    const [leaf, last, root] = [
+      new X509Certificate(certificates[0] ?? ""),
       new X509Certificate(certificates.at(-1) ?? ""),
-      new X509Certificate(rootPem),
+      new X509Certificate(rootOf(anchor)),
     ];
+    if (isSystemIdentity(leaf.subjectAltName ?? "") && !isEndorsed(leaf.raw, [anchor]))
+      return false;
     return last.issuer === root.subject && last.verify(root.publicKey);
   } catch {
     return false; // a damaged certificate

@@ -3,8 +3,8 @@
 // (manifests, server responses) and the rules that TLS does not check. Chains are untrusted input,
 // so all work is bounded and nothing throws.
 import type * as X509 from "@peculiar/x509";
-import { parseSpiffeId } from "../api/schema/spiffe.ts";
 import { err, ok, type Result } from "../base/result.ts";
+import { type IdentityRefusal, identityRefusal, rootOf } from "../io/trust-anchor.ts";
 import { findPath, type Path, type PathRefusal } from "./certification-path.ts";
 import { CHAIN_LENGTH_MAX } from "./chain-length.ts";
 import { readPem } from "./pem.ts";
@@ -12,7 +12,12 @@ import type { TrustRoots } from "./trust-bundle.ts";
 import { onlySpiffeId, SAN_OID } from "./x509.ts";
 import { x509 } from "./x509-package.ts";
 
-export type ChainRefusal = PathRefusal | "no_certificate" | "not_spiffe" | "leaf_is_ca";
+export type ChainRefusal =
+  | PathRefusal
+  | IdentityRefusal
+  | "no_certificate"
+  | "not_spiffe"
+  | "leaf_is_ca";
 
 export type LeafUse = "server" | "client" | "any";
 
@@ -54,7 +59,7 @@ export async function verifyChain(
     return ok(known.identity);
   }
   const chain = readCertificates(chainPem);
-  const roots = readCertificates(trust.roots);
+  const roots = readCertificates(trust.roots.map(rootOf));
   if (chain === undefined || roots === undefined) return err("malformed");
   const [leaf, ...intermediates] = chain;
   if (leaf === undefined) return err("no_certificate");
@@ -63,7 +68,7 @@ export async function verifyChain(
     const purposes = purposesOf(leaf, use);
     const path = await findPath(leaf, { intermediates, roots, trustDomain, purposes, nowMs });
     if (!path.ok) return path;
-    const identity = checkLeaf(leaf, trustDomain, purposes);
+    const identity = checkLeaf(leaf, trust, purposes);
     if (!identity.ok) return identity;
     remember(cacheKey, { identity: identity.value, ...validity(path.value) });
     return identity;
@@ -117,14 +122,14 @@ function purposesOf(leaf: X509.X509Certificate, use: LeafUse): readonly string[]
 
 function checkLeaf(
   leaf: X509.X509Certificate,
-  trustDomain: string,
+  trust: TrustRoots,
   purposes: readonly string[],
 ): Result<string, ChainRefusal> {
   if (leaf.getExtension(x509.BasicConstraintsExtension)?.ca === true) return err("leaf_is_ca");
   const identity = onlySpiffeId(leaf.getExtensions(SAN_OID));
   if (identity === undefined) return err("not_spiffe");
-  const parsed = parseSpiffeId(identity);
-  if (!parsed.ok || parsed.value.trustDomain !== trustDomain) return err("wrong_trust_domain");
+  const refusal = identityRefusal(identity, { raw: new Uint8Array(leaf.rawData) }, trust);
+  if (refusal !== undefined) return err(refusal);
   const usages = leaf.getExtension(x509.KeyUsagesExtension)?.usages;
   const signing = x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign;
   if (

@@ -9,6 +9,7 @@ import type * as X509 from "@peculiar/x509";
 import { parseSpiffeId } from "../api/schema/spiffe.ts";
 import { BACKDATE_MS } from "../base/clock.ts";
 import { err, ok, type Result } from "../base/result.ts";
+import { isSystemIdentity } from "../io/trust-anchor.ts";
 import { type CaKeyType, readOwnCsr, uriExtension, writeLeaf } from "./leaf-der.ts";
 import { readPem, writePem } from "./pem.ts";
 import { x509 } from "./x509-package.ts";
@@ -100,6 +101,8 @@ export interface LeafRequest {
   readonly isClient?: boolean;
   /** Hex of a positive number of at most 20 bytes (RFC 5280 4.1.2.2). Default: 16 random bytes. */
   readonly serial?: string | undefined;
+  /** Ed25519, PKCS#8. Peers reject a system identity without its signature. Workloads get none. */
+  readonly endorsementKeyPem?: string | undefined;
 }
 
 /**
@@ -128,6 +131,7 @@ export async function issueCertificate(ca: CaKeyPair, request: LeafRequest): Pro
     publicKey: request.publicKey,
     extensions: [...leafExtensions(isServer, isClient), names],
     authorityKeyIdentifier: derOf(issuer.keyIdentifier),
+    endorsementKeyPem: isSystemIdentity(identity) ? request.endorsementKeyPem : undefined,
   };
   return writePem(writeLeaf(parts, issuer.leafKey, issuer.keyType), "CERTIFICATE");
 }

@@ -9,6 +9,7 @@ import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
 import type { HostRevocations } from "../control/state/host-revocations.ts";
 import type { ThreadKeys } from "../control/supervisor/thread-messages.ts";
+import { rootOf } from "../io/trust-anchor.ts";
 import { webSocketKeys } from "../os/sys/websocket-keys.ts";
 import { UnixListener } from "../os/unix/unix-listener.ts";
 import type { UnixStream } from "../os/unix/unix-stream.ts";
@@ -161,7 +162,13 @@ export class WorkloadApiServer {
     if (svid === undefined || this.#deps.revocations.isRevoked(svid))
       return denied(`this host has no valid certificate for ${workload.identity}; check its grant`);
     const { trustDomain } = snapshot;
-    return ok({ workload, svid, roots: keys.trustBundle, trustDomain, jwtSvids: this.#jwtSvids });
+    return ok({
+      workload,
+      svid,
+      roots: keys.trustBundle.map(rootOf),
+      trustDomain,
+      jwtSvids: this.#jwtSvids,
+    });
   }
 
   #refreshAll(): void {

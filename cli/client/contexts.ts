@@ -1,7 +1,3 @@
-// Stores the CLI's login contexts (server URL, CA and operator token) in
-// ~/.config/ironmesh/contexts.json. The mode is 0600, because the file holds tokens.
-// IRONMESH_CONFIG overrides the path.
-import { X509Certificate } from "node:crypto";
 import { mkdirSync, readFileSync, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";
@@ -9,6 +5,7 @@ import { LOCAL_ACCESS_FILE } from "../../agent/api/operator/operator-api.ts";
 import { isUrlList } from "../../agent/api/session/server-list.ts";
 import { codeOf } from "../../agent/base/errors.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import { sha256OfAnchor, splitAnchors } from "../../agent/io/trust-anchor.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 
 export interface Context {
@@ -28,9 +25,9 @@ export interface Contexts {
   readonly contexts: Readonly<Record<string, Context>>;
 }
 
-/** SHA-256 of the mesh's root certificate, in the format of `--ca-sha256`. */
+/** SHA-256 of the mesh's trust anchor, in the format of `--ca-sha256`. */
 export const caSha256Of = ({ caPem }: Context): string =>
-  new X509Certificate(caPem).fingerprint256.replaceAll(":", "").toLowerCase();
+  sha256OfAnchor(splitAnchors(caPem)[0] ?? "") ?? "";
 
 type Env = Readonly<Record<string, string | undefined>>;
 

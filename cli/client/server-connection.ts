@@ -1,10 +1,11 @@
-// Opens TLS to a config server, and verifies it before sending anything. The chain must end in the
-// context's CA, and the SPIFFE ID must be the config server's, because every agent has a
-// certificate from the same CA. Trust starts with the root's SHA-256.
-import { createHash } from "node:crypto";
 import { connect, type DetailedPeerCertificate, type TLSSocket } from "node:tls";
 import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
-import { sha256OfCertificate } from "../../agent/pki/pem.ts";
+import {
+  claimedAnchors,
+  isEndorsed,
+  sha256OfAnchor,
+  splitAnchors,
+} from "../../agent/io/trust-anchor.ts";
 import { fetchSuccessor } from "../../agent/pki/root-succession.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 
@@ -51,6 +52,7 @@ export interface DialOptions {
 }
 
 const UNKNOWN_ROOT = /^UNABLE_TO_|SELF_SIGNED|SIGNATURE/;
+const NOT_ENDORSED = "another CA under the mesh's root issued its certificate";
 const OUT_OF_TIME = ["CERT_HAS_EXPIRED", "CERT_NOT_YET_VALID"];
 
 /**
@@ -66,7 +68,7 @@ export async function dialServer(
     return await dialUnder(url, caPem, options);
   } catch (error) {
     if (!(error instanceof ServerNotTrusted) || !UNKNOWN_ROOT.test(error.why)) throw error;
-    const hashes = caPem.split(/(?=-----BEGIN)/).flatMap((pem) => sha256OfCertificate(pem) ?? []);
+    const hashes = splitAnchors(caPem).flatMap((pem) => sha256OfAnchor(pem) ?? []);
     const successor = await plannedSuccessor(url, hashes);
     if (successor === undefined) throw error;
     const socket = await dialUnder(url, successor, options);
@@ -101,19 +103,20 @@ async function dialUnder(url: URL, caPem: string, options: DialOptions): Promise
   if (uris.length !== 1 || !id.ok) return refuse("its certificate holds no SPIFFE ID");
   if (id.value.namespace !== SYSTEM_NAMESPACE || id.value.serviceAccount !== "config-server")
     return refuse(`it is ${id.value.namespace}/${id.value.serviceAccount}`);
+  if (!isEndorsed(socket.getPeerCertificate().raw, splitAnchors(caPem)))
+    return refuse(NOT_ENDORSED);
   return socket;
 }
 
 /**
- * Returns the server's root certificate (PEM) if it has the given SHA-256 or is that root's
+ * Returns the server's trust anchor (PEM) if it has the given SHA-256 or is that anchor's
  * successor, and throws otherwise. No secret is sent.
  */
 export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
   const socket = await handshake(url, undefined);
   try {
-    for (const der of chainOf(socket)) {
-      if (createHash("sha256").update(der).digest("hex") === caSha256) return pemOf(der);
-    }
+    for (const anchor of claimedAnchors(chainOf(socket).map(pemOf)))
+      if (sha256OfAnchor(anchor) === caSha256) return anchor;
   } finally {
     socket.destroy();
   }

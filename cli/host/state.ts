@@ -32,7 +32,7 @@ export interface HostFiles {
   readonly directory: FileMode;
   readonly files: readonly FileMode[];
   readonly roots: readonly Root[];
-  /** The roots that could be parsed. */
+  /** The trust anchors that could be parsed. */
   readonly rootsPem: string;
   readonly certificates: readonly StoredCertificate[];
   /** The host's own certificate and key. Undefined if there is no usable one. */
@@ -76,7 +76,8 @@ function readAll(stateDir: string): HostFiles {
   const movedTo = textsIn(learned["movedTo"]);
   const servers = movedTo.length > 0 ? movedTo : textsIn(host["servers"]);
   const trust = readJson(join(stateDir, "trust.json"), damaged);
-  const roots = textsIn(trust["roots"]).flatMap((pem) => certificatesIn(pem));
+  const anchors = textsIn(trust["roots"]).filter((pem) => certificatesIn(pem).length > 0);
+  const roots = anchors.flatMap((pem) => certificatesIn(pem));
   const directory = join(stateDir, "identities");
   const names = readdirSync(directory).filter((name) => name.endsWith(".json"));
   const identities = names.flatMap((name) => identityIn(join(directory, name), damaged));
@@ -100,7 +101,7 @@ function readAll(stateDir: string): HostFiles {
       sha256: root.fingerprint256.replaceAll(":", "").toLowerCase(),
       notAfterMs: Date.parse(root.validTo),
     })),
-    rootsPem: roots.map(String).join("\n"),
+    rootsPem: anchors.join("\n"),
     certificates,
     own: own === undefined ? undefined : { cert: own.certificates.join("\n"), key: own.keyPem },
     damaged,

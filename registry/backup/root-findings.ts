@@ -1,6 +1,7 @@
 // Finds the effects of a restore on a root rotation. Pure.
 import type { RestoreFinding } from "../../agent/api/operator/restore.ts";
-import { sha256OfCertificate } from "../../agent/pki/pem.ts";
+import { sha256OfAnchor } from "../../agent/io/trust-anchor.ts";
+import { anchorOfCa } from "../ca/ca-files.ts";
 import type { RootsRecord } from "../credentials/rotation/roots-record.ts";
 import type { Evidence } from "./evidence.ts";
 
@@ -13,7 +14,7 @@ export function rootFindings(evidence: Evidence, { next }: RootsRecord): Restore
   if (next !== undefined)
     findings.push({
       subject: "root rotation",
-      found: `the backup has a second root, ${sha256OfCertificate(next.root.certificatePem)}`,
+      found: `the backup has a second root, ${sha256OfAnchor(anchorOfCa(next))}`,
       effect: "hosts trust it and the rotation continues, even if it was aborted since",
     });
   return findings;

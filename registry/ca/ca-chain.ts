@@ -2,7 +2,10 @@
 // certificates that it permits. Trial certificates decide that, so verifyChain() has the only rules.
 import { generateKeyPairSync, X509Certificate } from "node:crypto";
 import { serverIdentity } from "../../agent/api/schema/spiffe.ts";
+import { writeAnchor } from "../../agent/io/trust-anchor.ts";
+import { publicEndorsementKey } from "../../agent/pki/leaf-der.ts";
 import { NAME_CONSTRAINTS_OID } from "../../agent/pki/name-constraints.ts";
+import { createStatementKey } from "../../agent/pki/signed-statement.ts";
 import { type ChainRefusal, verifyChain } from "../../agent/pki/verify-chain.ts";
 import { type CaKeyPair, issueCertificate } from "../../agent/pki/x509.ts";
 import { x509 } from "../../agent/pki/x509-package.ts";
@@ -23,6 +26,8 @@ const TRIAL_LIFETIME_MS = 60_000;
 export class CaChain {
   readonly trustDomain: string;
   readonly rootPem: string;
+  readonly endorsementKeyPem: string;
+  readonly anchor: string;
   readonly intermediate: Intermediate;
   /** PEM of the certificates that follow a leaf, without the root. */
   readonly certificates: readonly string[];
@@ -31,7 +36,15 @@ export class CaChain {
   readonly notAfterMs: number;
   readonly #hasNameConstraints: boolean;
 
-  constructor(trustDomain: string, rootPem: string, intermediate: Intermediate) {
+  /** A chain that is only being tried gets an endorsement key that no peer trusts. */
+  constructor(
+    trustDomain: string,
+    rootPem: string,
+    intermediate: Intermediate,
+    endorsementKeyPem = createStatementKey(),
+  ) {
+    this.endorsementKeyPem = endorsementKeyPem;
+    this.anchor = anchorOf(rootPem, endorsementKeyPem);
     this.trustDomain = trustDomain;
     this.rootPem = rootPem;
     this.intermediate = intermediate;
@@ -46,7 +59,14 @@ export class CaChain {
   async issueTrial(identity: string, nowMs: number, names = NO_NAMES) {
     const keys = generateKeyPairSync("ec", { namedCurve: "P-256" });
     const publicKey = keys.publicKey.export({ type: "spki", format: "der" });
-    const request = { publicKey, identity, ...names, nowMs, lifetimeMs: TRIAL_LIFETIME_MS };
+    const request = {
+      publicKey,
+      identity,
+      ...names,
+      nowMs,
+      lifetimeMs: TRIAL_LIFETIME_MS,
+      endorsementKeyPem: this.endorsementKeyPem,
+    };
     return {
       certificates: [await issueCertificate(this.intermediate, request), ...this.certificates],
       keyPem: String(keys.privateKey.export({ type: "pkcs8", format: "pem" })),
@@ -55,9 +75,9 @@ export class CaChain {
 
   /** Why hosts would reject a server certificate with these names. Undefined: they accept it. */
   async refusalAt(nowMs: number, names = NO_NAMES): Promise<ChainRefusal | undefined> {
-    const { trustDomain, rootPem } = this;
+    const { trustDomain, anchor } = this;
     const { certificates } = await this.issueTrial(serverIdentity(trustDomain), nowMs, names);
-    const verified = await verifyChain(certificates, { trustDomain, roots: [rootPem] }, nowMs);
+    const verified = await verifyChain(certificates, { trustDomain, roots: [anchor] }, nowMs);
     return verified.ok ? undefined : verified.error;
   }
 
@@ -74,6 +94,10 @@ export class CaChain {
     return result;
   }
 }
+
+/** The trust anchor of a root and a private endorsement key. Without a key, the root alone. */
+export const anchorOf = (rootPem: string, keyPem: string | undefined): string =>
+  writeAnchor(rootPem, keyPem === undefined ? undefined : publicEndorsementKey(keyPem));
 
 /** The certificate's subject on one line. */
 export const subjectOf = (pem: string): string =>

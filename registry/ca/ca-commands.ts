@@ -54,7 +54,8 @@ export class CaCommands {
       current: files.readIntermediateIfIntact(),
     }));
     const keys = [csrKey, current?.keyPem].filter((key) => key !== undefined);
-    const given = readCacerts(directory, { caSha256, keys, nowMs });
+    const endorsementKeyPem = this.#withFiles((files) => files.readEndorsementKey());
+    const given = readCacerts(directory, { caSha256, endorsementKeyPem, keys, nowMs });
     if (!given.ok) throw new Error(given.error);
     const { rootPem, intermediate } = given.value;
     const chain = new CaChain(this.#trustDomain, rootPem, intermediate);

@@ -2,6 +2,7 @@
 // written atomically. Certificates and their key share one file, so they always match. A read
 // returns undefined if the file does not exist, and throws if it is damaged.
 
+import { createPrivateKey } from "node:crypto";
 import { existsSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
@@ -9,9 +10,10 @@ import { codeOf } from "../../agent/base/errors.ts";
 import { flushSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { readStateFile } from "../../agent/io/read-state-file.ts";
 import type { StateFiles } from "../../agent/io/state-files.ts";
-import { sha256OfCertificate } from "../../agent/pki/pem.ts";
+import { sha256OfAnchor } from "../../agent/io/trust-anchor.ts";
+import { createStatementKey } from "../../agent/pki/signed-statement.ts";
 import { MESH_SECRET_FILE } from "../keys/mesh-secret.ts";
-import type { Intermediate } from "./ca-chain.ts";
+import { anchorOf, type Intermediate } from "./ca-chain.ts";
 
 export interface Root {
   readonly certificatePem: string;
@@ -25,9 +27,19 @@ export interface Ca {
   readonly intermediate: Intermediate;
 }
 
+/** A CA that the mesh has adopted. Each root gets its own endorsement key (ADR 135). */
+export interface MeshCa extends Ca {
+  /** Ed25519, PKCS#8. */
+  readonly endorsementKeyPem: string;
+}
+
+export const anchorOfCa = ({ root, endorsementKeyPem }: MeshCa): string =>
+  anchorOf(root.certificatePem, endorsementKeyPem);
+
 /** Operators hand out files named root.pem, and this one can contain the key. */
 const ROOT = "ca/root-private.pem";
 const INTERMEDIATE = "ca/intermediate.pem";
+const ENDORSEMENT_KEY = "ca/endorsement-key.pem";
 const CSR_KEY = "ca/csr-key.pem";
 const TRUST_DOMAIN = "ca/trust-domain";
 const CERTIFICATE = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----\n?/g;
@@ -38,6 +50,14 @@ const textOf = ({
   issuers = [],
   keyPem = "",
 }: Root & Pick<Intermediate, "issuers">): string => [certificatePem, ...issuers, keyPem].join("");
+
+function isEd25519(keyPem: string): boolean {
+  try {
+    return createPrivateKey(keyPem).asymmetricKeyType === "ed25519";
+  } catch {
+    return false;
+  }
+}
 
 class DamagedFileError extends Error {}
 
@@ -70,10 +90,31 @@ export class CaFiles {
     return [MESH_SECRET_FILE, CA_HASH_FILE].some((path) => existsSync(join(this.#stateDir, path)));
   }
 
-  /** The SHA-256 of the mesh's root, even if the root's file is lost. */
+  /** The SHA-256 of the mesh's trust anchor, even if the root's file is lost. */
   readCaSha256(): string | undefined {
     const root = this.readRoot();
-    return root ? sha256OfCertificate(root.certificatePem) : this.#read(CA_HASH_FILE)?.trim();
+    return root
+      ? sha256OfAnchor(anchorOf(root.certificatePem, this.readEndorsementKey()))
+      : this.#read(CA_HASH_FILE)?.trim();
+  }
+
+  readEndorsementKey(): string | undefined {
+    const keyPem = this.#read(ENDORSEMENT_KEY);
+    if (keyPem === undefined || isEd25519(keyPem)) return keyPem;
+    throw this.#damaged(ENDORSEMENT_KEY);
+  }
+
+  /** Creates the key at a mesh's first start. Throws if it is missing at a later start. */
+  openEndorsementKey(): string {
+    const stored = this.readEndorsementKey();
+    if (stored !== undefined) return stored;
+    if (this.isInUse)
+      throw new Error(
+        `${join(this.#stateDir, ENDORSEMENT_KEY)} is missing, and no host would trust a new key: restore it from your backup, or copy it from another server of the mesh`,
+      );
+    const keyPem = createStatementKey();
+    this.#write(ENDORSEMENT_KEY, keyPem);
+    return keyPem;
   }
 
   readIntermediate(): Intermediate | undefined {
@@ -100,8 +141,9 @@ export class CaFiles {
     else await this.#files.store(INTERMEDIATE, text);
   }
 
-  /** Replaces both files or neither. The second draft commits: see finishReplacement(). */
-  async replace({ root, intermediate }: Ca): Promise<void> {
+  /** Replaces all three files or none. The last draft commits: see finishReplacement(). */
+  async replace({ root, intermediate, endorsementKeyPem }: MeshCa): Promise<void> {
+    this.#write(`${ENDORSEMENT_KEY}.next`, endorsementKeyPem);
     this.#write(`${ROOT}.next`, textOf(root));
     this.#write(`${INTERMEDIATE}.next`, textOf(intermediate));
     this.finishReplacement();
@@ -112,7 +154,9 @@ export class CaFiles {
   /** Completes a replace() that a crash has interrupted. */
   finishReplacement(): void {
     if (!existsSync(join(this.#stateDir, `${INTERMEDIATE}.next`))) return;
-    for (const path of [ROOT, INTERMEDIATE].map((name) => join(this.#stateDir, name))) {
+    for (const path of [ENDORSEMENT_KEY, ROOT, INTERMEDIATE].map((name) =>
+      join(this.#stateDir, name),
+    )) {
       if (existsSync(`${path}.next`)) renameSync(`${path}.next`, path);
       flushSync(join(this.#stateDir, "ca"));
     }

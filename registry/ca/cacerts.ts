@@ -4,10 +4,11 @@ import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import { sha256OfAnchor } from "../../agent/io/trust-anchor.ts";
 import { CHAIN_LENGTH_MAX } from "../../agent/pki/chain-length.ts";
-import { sha256OfCertificate, writePem } from "../../agent/pki/pem.ts";
+import { writePem } from "../../agent/pki/pem.ts";
 import { x509 } from "../../agent/pki/x509-package.ts";
-import { type Intermediate, subjectOf } from "./ca-chain.ts";
+import { anchorOf, type Intermediate, subjectOf } from "./ca-chain.ts";
 import type { Ca } from "./ca-files.ts";
 import { isSignedBy, readChain, readKey } from "./check-credential.ts";
 
@@ -29,8 +30,10 @@ export interface CheckedCa {
 }
 
 interface ServerState {
-  /** SHA-256 of the mesh's root. Undefined: the server has no root yet. */
+  /** SHA-256 of the mesh's trust anchor. Undefined: the server has no root yet. */
   readonly caSha256: string | undefined;
+  /** Absent: `caSha256` covers only the root. */
+  readonly endorsementKeyPem?: string | undefined;
   /** PEM keys on the server, which replace an absent ca-key.pem. */
   readonly keys: readonly string[];
   readonly nowMs: number;
@@ -71,7 +74,7 @@ export function buildPath(
   own: Certificates,
   others: Certificates,
   roots: Certificates,
-  { caSha256, nowMs }: Omit<ServerState, "keys">,
+  { caSha256, endorsementKeyPem, nowMs }: Omit<ServerState, "keys">,
 ): Result<Certificates, { readonly file: FileName; readonly reason: string }> {
   const refuse = (file: FileName, reason: string) => err({ file, reason });
   const [first] = own;
@@ -81,12 +84,14 @@ export function buildPath(
       "it is self-signed: give an intermediate CA that your root signed",
     );
   const trusted = roots.filter(
-    (one) => caSha256 === undefined || sha256OfCertificate(pemOf(one)) === caSha256,
+    (one) =>
+      caSha256 === undefined ||
+      sha256OfAnchor(anchorOf(pemOf(one), endorsementKeyPem)) === caSha256,
   );
   if (trusted.length === 0)
     return refuse(
       "root-cert.pem",
-      `this mesh has another root (SHA-256 ${caSha256}): import an intermediate of that root, or change the root with \`meshctl ca rotate --cacerts DIR\``,
+      `this mesh has another root: import an intermediate of that root, or change the root with \`meshctl ca rotate --cacerts DIR\``,
     );
   const anchors = trusted.filter((one) => isIssuedBy(one, one));
   if (anchors.length === 0)

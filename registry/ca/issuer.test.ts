@@ -85,7 +85,12 @@ test("the CA survives a restart, its files are private, and no temporary file is
   expect(again.caSha256).toBe(first.caSha256);
   expect(first.caSha256).toMatch(/^[0-9a-f]{64}$/);
   const files = readdirSync(join(stateDir, "ca")).sort();
-  expect(files).toEqual(["intermediate.pem", "root-private.pem", "trust-domain"]);
+  expect(files).toEqual([
+    "endorsement-key.pem",
+    "intermediate.pem",
+    "root-private.pem",
+    "trust-domain",
+  ]);
   for (const file of files) {
     expect(statSync(join(stateDir, "ca", file)).mode & 0o777).toBe(0o600);
   }

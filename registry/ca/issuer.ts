@@ -14,7 +14,7 @@ import { METRICS_SERVER_NAME, type SignedManifest } from "../../agent/api/sessio
 import { BACKDATE_MS } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { Serial } from "../../agent/base/serial.ts";
-import { sha256OfCertificate } from "../../agent/pki/pem.ts";
+import { sha256OfAnchor } from "../../agent/io/trust-anchor.ts";
 import { openSigningKey, signText } from "../../agent/pki/signature.ts";
 import {
   type CsrRefusal,
@@ -26,7 +26,7 @@ import {
 } from "../../agent/pki/x509.ts";
 import { type AltNames, CaChain, type Intermediate } from "./ca-chain.ts";
 import { type CaExpiry, expiriesOf, type VaultStatus } from "./ca-expiry.ts";
-import type { Ca, CaFiles, Root } from "./ca-files.ts";
+import type { CaFiles, MeshCa, Root } from "./ca-files.ts";
 import { type Membership, serialFor } from "./membership-serial.ts";
 
 const DAY_MS = 86_400_000;
@@ -83,9 +83,9 @@ export interface IssuerDeps {
 /** The part of a root rotation that concerns the issuer (ADR 125). */
 export interface IssuerRoots {
   /** Replaces the server's CA, also on disk, unless it has the same root. */
-  readonly current?: Ca | undefined;
+  readonly current?: MeshCa | undefined;
   /** A second trusted CA, which the issuer holds only in memory. */
-  readonly next?: Ca | undefined;
+  readonly next?: MeshCa | undefined;
   /** `next` signs for hosts and workloads. The server's own certificate stays under the current root. */
   readonly isNextIssuing: boolean;
 }
@@ -102,7 +102,7 @@ export class Issuer {
   #next: CaChain | undefined;
   #isNextIssuing = false;
   /** The CA in use, until renew() has written it. */
-  #unstored: Ca | undefined;
+  #unstored: MeshCa | undefined;
   readonly #changes = new Serial();
   readonly #listeners: (() => void)[] = [];
 
@@ -151,16 +151,26 @@ export class Issuer {
       files.writeRoot(root);
     }
     const intermediate = await loadIntermediate(files, root, trustDomain, nowMs);
-    const chain = new CaChain(trustDomain, root.certificatePem, intermediate);
+    const chain = new CaChain(
+      trustDomain,
+      root.certificatePem,
+      intermediate,
+      files.openEndorsementKey(),
+    );
     // The server starts despite a wrong clock or an expired chain, which renew() reports.
     const refusal = await chain.refusalAt(chain.notBeforeMs);
     if (refusal !== undefined && refusal !== "expired") throw invalidIntermediate(refusal);
     return new Issuer(chain, root.keyPem !== undefined, deps);
   }
 
-  /** PEM roots that agents and operators trust: the current one, and during a rotation the next. */
+  /** The trust anchors of agents and operators: the current one, and during a rotation the next. */
   get trustBundle(): readonly string[] {
-    return [this.rootPem, ...(this.#next === undefined ? [] : [this.#next.rootPem])];
+    return [this.anchor, ...(this.#next === undefined ? [] : [this.#next.anchor])];
+  }
+
+  /** The current root and its public endorsement key. */
+  get anchor(): string {
+    return this.#chain.anchor;
   }
 
   /** The current root, as in ca/root-private.pem. */
@@ -187,8 +197,8 @@ export class Issuer {
 
   /** Takes effect in memory. The next renew() writes a replaced CA to the disk. */
   useRoots({ current, next, isNextIssuing }: IssuerRoots): Promise<void> {
-    const chainOf = ({ root, intermediate }: Ca) =>
-      new CaChain(this.trustDomain, root.certificatePem, intermediate);
+    const chainOf = ({ root, intermediate, endorsementKeyPem }: MeshCa) =>
+      new CaChain(this.trustDomain, root.certificatePem, intermediate, endorsementKeyPem);
     return this.#changes.run(async () => {
       const before = this.trustBundle.join();
       if (current !== undefined && current.root.certificatePem !== this.rootPem) {
@@ -212,9 +222,9 @@ export class Issuer {
     };
   }
 
-  /** Hex SHA-256 of the root certificate. Join tokens and `meshctl login` pin it. */
+  /** Hex SHA-256 of the trust anchor. Join tokens and `meshctl login` pin it. */
   get caSha256(): string {
-    return sha256OfCertificate(this.#chain.rootPem) ?? "";
+    return sha256OfAnchor(this.anchor) ?? "";
   }
 
   /** When the first certificate of the chain expires. No leaf is valid for longer. */
@@ -298,7 +308,7 @@ export class Issuer {
         `the CA's chain has expired or is not yet valid: set this machine's clock, or ${REPLACE_HINT}`,
       );
     }
-    const chain = new CaChain(trustDomain, rootPem, stored);
+    const chain = new CaChain(trustDomain, rootPem, stored, this.#chain.endorsementKeyPem);
     const refusal = await chain.refusalAt(nowMs);
     if (refusal !== undefined) throw invalidIntermediate(refusal);
     this.#chain = chain;
@@ -330,6 +340,7 @@ export class Issuer {
       publicKey,
       identity,
       serial,
+      endorsementKeyPem: chain.endorsementKeyPem,
       dns: names.dns,
       ips: names.ips,
       nowMs: issuedAtMs,

@@ -23,7 +23,12 @@ let isOpen = true;
 async function credentials(): Promise<TlsCredentials> {
   const { keyPem, certificates } = await issuer.issueServer({ dns: [], ips: ["127.0.0.1"] });
   const { trustBundle } = issuer;
-  return { keyPem, chainPem: [...certificates, ...trustBundle], trustBundle };
+  return {
+    keyPem,
+    chainPem: [...certificates, issuer.rootPem],
+    trustDomain: "mesh.test",
+    trustBundle,
+  };
 }
 
 beforeEach(async () => {

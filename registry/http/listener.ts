@@ -35,13 +35,14 @@ export interface TlsCredentials {
    * root.
    */
   readonly chainPem: readonly string[];
-  /** Roots that client certificates must chain to. */
+  readonly trustDomain: string;
+  /** The trust anchors of client certificates. */
   readonly trustBundle: readonly string[];
 }
 
 export interface ListenerDeps {
   fetch(request: Request, bindings: Bindings): Response | Promise<Response>;
-  upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer): void;
+  upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer, bindings: Bindings): void;
   /** False: the address has exceeded its connection rate, and gets no handshake. */
   admits?(remoteAddress: string | undefined): boolean;
   /** Bounds the time spent on accepting connections. Returns a function that stops it. */
@@ -79,7 +80,7 @@ export class Listener {
     this.#sockets = new FairSet(config.connectionsMax ?? CONNECTIONS_MAX);
     const respond = getRequestListener((request, env) => {
       const { socket } = (env as { incoming: IncomingMessage }).incoming;
-      return deps.fetch(request, bindingsOf(socket as TLSSocket));
+      return deps.fetch(request, this.#bindingsOf(socket as TLSSocket));
     });
     this.#http = createServer((request, response) => {
       this.#watch(request, response);
@@ -87,7 +88,7 @@ export class Listener {
     });
     this.#http.on("upgrade", (request: IncomingMessage, socket: Duplex, head: Buffer) => {
       this.#deadlines.get(request.socket as TLSSocket)?.clear();
-      deps.upgrade(request, socket as TLSSocket, head);
+      deps.upgrade(request, socket as TLSSocket, head, this.#bindingsOf(socket as TLSSocket));
     });
     this.#http.on("clientError", (_error, socket) => socket.destroy());
     this.#tls = createTlsServer(
@@ -147,6 +148,11 @@ export class Listener {
     const closed = new Promise<void>((resolve) => this.#tls.close(() => resolve()));
     for (const socket of this.#sockets.all()) socket.destroy();
     await closed;
+  }
+
+  #bindingsOf(socket: TLSSocket): Bindings {
+    const { trustDomain, trustBundle: roots } = this.#credentials;
+    return { peer: peerOf(socket, { trustDomain, roots }), remoteAddress: remoteAddressOf(socket) };
   }
 
   #accept(socket: TLSSocket): void {
@@ -233,11 +239,6 @@ class Deadline {
 
 const endpointOf = (socket: Socket): string =>
   `${socket.remoteAddress} ${socket.remotePort} ${socket.localAddress}`;
-
-export const bindingsOf = (socket: TLSSocket): Bindings => ({
-  peer: peerOf(socket),
-  remoteAddress: remoteAddressOf(socket),
-});
 
 const tlsOptions = ({ keyPem, chainPem, trustBundle }: TlsCredentials) => ({
   minVersion: "TLSv1.3" as const,

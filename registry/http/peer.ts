@@ -2,8 +2,10 @@
 import type { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate, TLSSocket } from "node:tls";
 import { parseSpiffeId } from "../../agent/api/schema/spiffe.ts";
+import { identityRefusal } from "../../agent/io/trust-anchor.ts";
 import { CHAIN_LENGTH_MAX } from "../../agent/pki/chain-length.ts";
 import { writePem } from "../../agent/pki/pem.ts";
+import type { TrustRoots } from "../../agent/pki/trust-bundle.ts";
 import { type CertificateFacts, readCertificate } from "../../agent/pki/verify-chain.ts";
 
 export type Peer =
@@ -40,7 +42,7 @@ export interface Bindings {
  * Classifies the peer. Checks for a certificate first, because the runtime also reports an issuer
  * error when there is none.
  */
-export function peerOf(socket: TLSSocket): Peer {
+export function peerOf(socket: TLSSocket, trust: TrustRoots): Peer {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return { is: "none" };
   if (!socket.authorized) {
@@ -55,6 +57,8 @@ export function peerOf(socket: TLSSocket): Peer {
   }
   const facts = plainFactsOf(certificate) ?? readCertificate(certificate.toString());
   if (facts?.identity === undefined) return { is: "refused", reason: "it names no SPIFFE ID" };
+  const reason = identityRefusal(facts.identity, certificate, trust);
+  if (reason !== undefined) return { is: "refused", reason, chain: chainOf(socket) };
   // The connection may be older than the certificate's end. Our CA ends no leaf after its issuer.
   if (facts.notAfterMs <= Date.now()) return { is: "expired", chain: chainOf(socket) };
   return { is: "verified", ...facts, identity: facts.identity };

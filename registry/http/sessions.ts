@@ -23,7 +23,7 @@ import { type HostRecord, type Store, StoreUnavailable } from "../store/store.ts
 import { Admission } from "./admission.ts";
 import { hostOf } from "./host-of.ts";
 import type { Limits } from "./limits.ts";
-import { bindingsOf } from "./listener.ts";
+import type { Bindings } from "./peer.ts";
 import { serveQuota } from "./quota/connection.ts";
 import { textFrame } from "./text-frame.ts";
 
@@ -57,15 +57,15 @@ export class Sessions {
     this.#admission = new Admission(deps.timers);
   }
 
-  upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer): void {
-    const admit = (): void => this.#open(request, socket, head);
+  upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer, bindings: Bindings): void {
+    const admit = (): void => this.#open(request, socket, head, bindings);
     // A client without a mesh certificate is rejected at once, so it does not occupy the queue.
-    if (!socket.authorized) admit();
+    if (bindings.peer.is !== "verified") admit();
     else this.#admission.add({ admit, isGone: () => socket.destroyed });
   }
 
-  #open(request: IncomingMessage, socket: TLSSocket, head: Buffer): void {
-    this.#admit(request, socket, head).catch((cause: unknown) => {
+  #open(request: IncomingMessage, socket: TLSSocket, head: Buffer, bindings: Bindings): void {
+    this.#admit(request, socket, head, bindings).catch((cause: unknown) => {
       if (cause instanceof StoreUnavailable) {
         this.#deps.log.warn("session rejected: the store is unavailable", { cause: cause.message });
         refuse(socket, 503, "store_unavailable", cause.message);
@@ -76,12 +76,17 @@ export class Sessions {
     });
   }
 
-  async #admit(request: IncomingMessage, socket: TLSSocket, head: Buffer): Promise<void> {
+  async #admit(
+    request: IncomingMessage,
+    socket: TLSSocket,
+    head: Buffer,
+    bindings: Bindings,
+  ): Promise<void> {
     if (request.url !== SESSION_PATH && request.url !== QUOTA_PATH) {
       refuse(socket, 404, "no_such_route", "no session endpoint at this path");
       return;
     }
-    const { peer, remoteAddress } = bindingsOf(socket);
+    const { peer, remoteAddress } = bindings;
     if (this.#deps.hub.isRestorePending) {
       // A close code, because Bun's WebSocket client does not report an HTTP status.
       this.#server.handleUpgrade(request, socket, head, (ws) => {
@@ -95,7 +100,8 @@ export class Sessions {
       refuse(socket, 401, "not_a_host", host.error);
       return;
     }
-    if (request.url === QUOTA_PATH) return this.#admitQuota(request, socket, head, host.value);
+    if (request.url === QUOTA_PATH)
+      return this.#admitQuota(request, socket, head, bindings, host.value);
     const { name } = host.value;
     if (this.#deps.hub.isHandedOver(name)) {
       refuse(socket, 503, "store_unavailable", "this server cannot reach Consul: use another one");
@@ -127,10 +133,10 @@ export class Sessions {
     request: IncomingMessage,
     socket: TLSSocket,
     head: Buffer,
+    bindings: Bindings,
     host: HostRecord,
   ): Promise<void> {
     const { quotas, limits, hub, timers, log } = this.#deps;
-    const bindings = bindingsOf(socket);
     const server = await quotas.server;
     if (limits.request(bindings) > 0)
       return refuse(socket, 429, "too_many_requests", "too many connections");

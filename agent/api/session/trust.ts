@@ -12,7 +12,7 @@ export interface TrustUpdate {
   readonly type: "trust";
   /** Rises with each change, so that an agent can ignore a server that lags. */
   readonly sequence: number;
-  /** PEM, one certificate each. */
+  /** Trust anchors (agent/io/trust-anchor.ts), like all roots in this file. */
   readonly roots: readonly string[];
   /** The index in `roots` of the issuing root. Agents renew the certificates of any other root. */
   readonly issuing: number;

@@ -204,6 +204,9 @@ export type MeshRefusal =
   | "wrong_identity"
   | "no_certificate"
   | "not_spiffe"
+  | "wrong_trust_domain"
+  /** Another CA under the mesh's root issued the identity of a host or server. */
+  | "not_endorsed"
   | "no_server_name"
   | "ambiguous_identity"
   | "unknown_server_name"

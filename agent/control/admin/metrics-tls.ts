@@ -18,8 +18,9 @@ import { networkOf } from "../../base/net/ip-text.ts";
 import { isRevoked } from "../../base/net/revoked-serials.ts";
 import type { StateFiles } from "../../io/state-files.ts";
 import type { MakeListener } from "../../os/tcp/local-http.ts";
+import { peerIdentity } from "../../os/tls/mesh-certificate.ts";
 import type { ServerClient } from "../client/server-client.ts";
-import { type OwnCertificate, uriIn } from "../client/server-tls.ts";
+import type { OwnCertificate } from "../client/server-tls.ts";
 import { PkiCertificateMaker } from "../identity/csr.ts";
 import { RetriedTask } from "../identity/retried-task.ts";
 import type { HostRevocations } from "../state/host-revocations.ts";
@@ -186,10 +187,15 @@ export class MetricsTls {
       Date.parse(certificate?.validTo ?? "") > this.#deps.clock.wallMs() &&
       !isRevoked(certificate?.serialNumber ?? "", this.#deps.revocations?.list.ids ?? new Set());
     if (certificate !== undefined && !isValid) socket.destroy(); // the scraper reconnects with its renewed certificate
-    const account = accountOf(uriIn(certificate?.subjectAltName ?? "") ?? "");
-    if (isValid && this.#config.metricsScrapers.includes(account ?? "")) return undefined;
+    if (certificate !== undefined && isValid && this.#isScraper(certificate)) return undefined;
     const body = "this needs the certificate of an account that --metrics-scraper names\n";
     return { status: 403, contentType: "text/plain", body };
+  }
+
+  #isScraper(certificate: X509Certificate): boolean {
+    const { identities = [], trustBundle = [] } = this.#keys ?? {};
+    const peer = peerIdentity(certificate, identities[0]?.identity ?? "", trustBundle);
+    return peer.ok && this.#config.metricsScrapers.includes(accountOf(peer.value) ?? "");
   }
 
   get warning(): AgentWarning | undefined {

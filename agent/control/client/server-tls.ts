@@ -3,6 +3,7 @@
 // the server. The check runs inside the handshake, so a rejected server receives neither our data
 // nor our certificate.
 import { serverIdentity } from "../../api/schema/spiffe.ts";
+import { isEndorsed } from "../../io/trust-anchor.ts";
 import type { TrustRoots } from "../../pki/trust-bundle.ts";
 
 /** In PEM. Without a certificate, a host can only join. */
@@ -20,7 +21,7 @@ export interface ServerTlsOptions {
   readonly rejectUnauthorized: true;
   checkServerIdentity(
     host: string,
-    certificate: { subjectaltname?: string; valid_to?: string },
+    certificate: { subjectaltname?: string; valid_to?: string; raw: Uint8Array },
   ): Error | undefined;
 }
 
@@ -33,7 +34,12 @@ export function serverTls(trust: TrustRoots, own: OwnCertificate | undefined): S
     rejectUnauthorized: true,
     checkServerIdentity: (host, certificate) => {
       const presented = uriIn(certificate.subjectaltname ?? "");
-      if (presented === expected) return undefined;
+      if (presented === expected)
+        return isEndorsed(certificate.raw, trust.roots)
+          ? undefined
+          : new Error(
+              `${host} is not the config server: another CA under the mesh's root issued its certificate`,
+            );
       return new Error(
         `${host} is not the config server: its certificate is for ${presented ?? "no SPIFFE ID"}, not ${expected}`,
       );

@@ -1,4 +1,4 @@
-// Implements `meshctl join`. Trust starts with the token, which pins the root CA by its SHA-256:
+// Implements `meshctl join`. Trust starts with the token, which pins the trust anchor by its SHA-256:
 //
 //   1. Fetch the server's certificate chain, without sending anything.
 //   2. Accept its root only if it matches the pin, or has replaced the pinned root.
@@ -16,8 +16,8 @@ import { SeededRandom } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { removeDurably, writeDurably } from "../../io/atomic-file.ts";
+import { claimedAnchors, sha256OfAnchor } from "../../io/trust-anchor.ts";
 import { isBun } from "../../os/sys/runtime.ts";
-import { sha256OfCertificate } from "../../pki/pem.ts";
 import { fetchSuccessor } from "../../pki/root-succession.ts";
 import { postJson, type RequestFailure } from "../client/server-client.ts";
 import { serverTls, uriIn } from "../client/server-tls.ts";
@@ -220,7 +220,7 @@ async function joinBy(
   if (!result.ok) return err(refusalOf(result.error));
   const response = readResponse(result.value);
   const roots = response?.trustBundle ?? [];
-  const hasPinned = roots.some((pem) => sha256OfCertificate(pem) === sha256OfCertificate(root));
+  const hasPinned = roots.some((pem) => sha256OfAnchor(pem) === sha256OfAnchor(root));
   const checked = await maker.check({ identity, keyPem }, response?.certificates ?? [], roots);
   if (response === undefined || !checked.ok || response.host !== token.host || !hasPinned) {
     const why = checked.ok ? "unknown format" : checked.error;
@@ -316,7 +316,8 @@ async function findAnchor(
   server: string,
   nowMs: number,
 ): Promise<Result<{ trustDomain: string; root: string }, JoinRefusal>> {
-  const pinned = peer.chain.find((pem) => sha256OfCertificate(pem) === token.caSha256);
+  const claimed = claimedAnchors(peer.chain);
+  const pinned = claimed.find((pem) => sha256OfAnchor(pem) === token.caSha256);
   const successor = pinned
     ? undefined
     : await fetchSuccessor(new URL(server), [token.caSha256], nowMs);
@@ -326,7 +327,7 @@ async function findAnchor(
   }
   const root = pinned ?? successor?.successorPem;
   if (root === undefined) {
-    const presented = sha256OfCertificate(peer.chain.at(-1) ?? "") ?? "none";
+    const presented = sha256OfAnchor(claimed.at(-1) ?? "") ?? "none";
     return err({
       code: "wrong_ca",
       message: `${server} does not present the CA that the token pins: the token has ${token.caSha256}, the server ${presented}. The token was not sent`,

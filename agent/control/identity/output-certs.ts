@@ -7,6 +7,7 @@ import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { writeDurably } from "../../io/atomic-file.ts";
+import { rootOf } from "../../io/trust-anchor.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
 import { RetriedTask } from "./retried-task.ts";
 
@@ -46,7 +47,7 @@ export class OutputCerts {
     if (issued === undefined) throw new Error("no Workload of this host has that account yet");
     if (((await stat(directory)).mode & 0o022) !== 0)
       throw new Error("group or others may write to the directory");
-    await writeDurably(join(directory, "root-cert.pem"), trustBundle.join(""), MODE);
+    await writeDurably(join(directory, "root-cert.pem"), trustBundle.map(rootOf).join(""), MODE);
     // One file, so that a reader never pairs a new key with an old certificate.
     const pem = [...issued.certificates, issued.keyPem].join("");
     await writeDurably(join(directory, "cert-and-key.pem"), pem, MODE);

@@ -4,6 +4,7 @@ import { joinKeyText, parseRootsResponse, ROOTS_PATH } from "../../api/session/t
 import type { Clock } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { StateFiles } from "../../io/state-files.ts";
+import { sha256OfAnchor } from "../../io/trust-anchor.ts";
 import { PEM_BYTES_MAX, sha256OfCertificate } from "../../pki/pem.ts";
 import { fetchUnverifiedRoots, findSuccessor } from "../../pki/root-succession.ts";
 import { openSigningKey, signText } from "../../pki/signature.ts";
@@ -33,7 +34,7 @@ export async function recoverRoots(server: string, deps: RecoveryDeps): Promise<
   const { trustDomain, roots, hash } = trust;
   const { retired, current } = (await fetchUnverifiedRoots(new URL(server))) ?? {};
   if (retired === undefined || current?.sequence === identities.trustSequence) return;
-  const hashes = roots.flatMap((root) => sha256OfCertificate(root) ?? []);
+  const hashes = roots.flatMap((root) => sha256OfAnchor(root) ?? []);
   const successor = await findSuccessor(
     { trustDomain, retired },
     hashes,

@@ -7,7 +7,7 @@ import { BACKDATE_MS, type Clock } from "../../base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 import type { Log } from "../../base/log.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
-import { sha256OfCertificate } from "../../pki/pem.ts";
+import { sha256OfAnchor } from "../../io/trust-anchor.ts";
 import type { TrustRoots } from "../../pki/trust-bundle.ts";
 import type { VerifySigned } from "./delta-reader.ts";
 import type { ServerSession } from "./server-session.ts";
@@ -55,7 +55,7 @@ export class Announcements {
     const { signed, announcedUrls, caSha256, issuedAtMs } = parsed;
     if (issuedAtMs <= this.#newestIssuedAtMs) return "received";
     if (Math.abs(clock.wallMs() - issuedAtMs) > BACKDATE_MS) return undefined;
-    const isTrusted = trust.roots.some((root) => sha256OfCertificate(root) === caSha256);
+    const isTrusted = trust.roots.some((root) => sha256OfAnchor(root) === caSha256);
     const reply = isTrusted ? "received" : "other_root";
     const [sender, cost] = [networkOf(address), isTrusted ? 1 : OTHER_ROOT_COST];
     if (this.#failures.take(sender, cost) > 0 || this.#verifications.take("", cost) > 0)

@@ -1,6 +1,8 @@
 // Extracts a peer's identity and verification result from the runtime's description of its
 // certificate.
 import type { MeshRefusal } from "../../base/net/net.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import { identityRefusal } from "../../io/trust-anchor.ts";
 
 /** Ignored, because SPIFFE certificates have no host names. */
 const ALTNAME = "ERR_TLS_CERT_ALTNAME_INVALID";
@@ -23,11 +25,21 @@ export function chainRefusal(error: Error | null): MeshRefusal | undefined {
   return code === "INVALID_CA" || code === "INVALID_PURPOSE" ? "untrusted_issuer" : "tls_error";
 }
 
-/** The SPIFFE ID of a SAN list as node prints it; undefined unless there is exactly one URI. */
-export function onlyUri(names: string | undefined): string | undefined {
-  const uris = (names ?? "").split(", ").filter((name) => name.startsWith("URI:"));
-  const only = uris.length === 1 ? uris[0]?.slice(4) : undefined;
-  return only?.startsWith("spiffe://") ? only : undefined;
+/**
+ * Returns the SPIFFE ID of a peer whose chain is verified. It must be the certificate's only URI, and
+ * in the trust domain of `ownIdentity`. `roots` are the trust anchors.
+ */
+export function peerIdentity(
+  certificate: Parameters<typeof namesIn>[0],
+  ownIdentity: string,
+  roots: readonly string[],
+): Result<string, MeshRefusal> {
+  const uris = namesIn(certificate).filter((name) => name.startsWith("URI:"));
+  const identity = uris.length === 1 ? uris[0]?.slice(4) : undefined;
+  if (!identity?.startsWith("spiffe://")) return err("not_spiffe");
+  const [, , trustDomain = ""] = ownIdentity.split("/");
+  const refusal = identityRefusal(identity, certificate, { trustDomain, roots });
+  return refusal === undefined ? ok(identity) : err(refusal);
 }
 
 /** The separator of names in a SAN list. Node and Bun escape it within a name, Deno does not. */

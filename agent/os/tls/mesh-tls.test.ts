@@ -5,6 +5,7 @@ import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import tls from "node:tls";
+import { issueBy } from "../../../test/support/security/other-issuer.ts";
 import {
   type TestCa,
   type TestLeaf,
@@ -12,6 +13,7 @@ import {
   testIntermediate,
   testLeaf,
 } from "../../../test/support/security/test-pki.ts";
+import { hostIdentity } from "../../api/schema/spiffe.ts";
 import { MESH_ALPN_STREAMS, MESH_ALPNS } from "../../api/session/mesh-wire.ts";
 import type {
   CloseReason,
@@ -20,6 +22,10 @@ import type {
   Stream,
   StreamHandler,
 } from "../../base/net/net.ts";
+import { writeAnchor } from "../../io/trust-anchor.ts";
+import { publicEndorsementKey } from "../../pki/leaf-der.ts";
+import { createStatementKey } from "../../pki/signed-statement.ts";
+import { createIntermediate, createRoot } from "../../pki/x509.ts";
 import { Loop } from "../loop/loop.ts";
 import { listenTcp, localEnd } from "../loop/socket.ts";
 import { isBun } from "../sys/runtime.ts";
@@ -75,9 +81,9 @@ const echo = (stream: Stream): void => {
 };
 
 /** Serves identity B under NAME. */
-function serve(onStream: (stream: Stream) => void = echo): Server {
+function serve(onStream: (stream: Stream) => void = echo, key = b, anchor = root.pem): Server {
   const mesh = new MeshTls(loop, MESH_ALPNS);
-  mesh.setKeys({ identities: [b], trustBundle: [root.pem] });
+  mesh.setKeys({ identities: [key], trustBundle: [anchor] });
   const refused: MeshRefusal[] = [];
   const peers: Server["peers"][number][] = [];
   const accepted: Stream[] = [];
@@ -113,7 +119,7 @@ function serve(onStream: (stream: Stream) => void = echo): Server {
       namelessAlpn: "h2",
       soleIdentity: () => server.sole,
     },
-    b,
+    key,
   );
   return server;
 }
@@ -273,14 +279,65 @@ test("a connection expires with the first certificate in its peer's chain", asyn
 
 test("a client certificate of our CA without a SPIFFE ID is refused", async () => {
   const withoutId = await testLeaf(root, []);
-  expect(
-    await refusedBy((s) => dial(s.port, { ...withoutId, identity: "none" }, { as: "none" })),
-  ).toEqual(["not_spiffe"]);
+  expect(await refusedBy((s) => dial(s.port, { ...withoutId, identity: A }))).toEqual([
+    "not_spiffe",
+  ]);
 });
 
 test("a client certificate with two URI names is refused", async () => {
   const double = await testLeaf(root, [A, B]);
   expect(await refusedBy((s) => dial(s.port, double))).toEqual(["not_spiffe"]);
+});
+
+describe("under a root that other CAs share", () => {
+  const HOST = hostIdentity("test.mesh", "vm1");
+  const endorsementKeyPem = createStatementKey();
+
+  /** The server presents `own`. */
+  async function serveShared(own = B) {
+    const request = { trustDomain: "test.mesh", nowMs: Date.now(), lifetimeMs: 3_600_000 };
+    const shared = await createRoot(request);
+    const [ca, other] = [
+      await createIntermediate(shared, request),
+      await createIntermediate(shared, request),
+    ];
+    const anchor = writeAnchor(shared.certificatePem, publicEndorsementKey(endorsementKeyPem));
+    const key = { ...(await issueBy(ca, own)), identity: B };
+    return { server: serve(echo, key, anchor), ca, other, anchor };
+  }
+
+  test("another CA's workloads and the mesh's own hosts are accepted", async () => {
+    const { server, ca, other, anchor } = await serveShared();
+    for (const key of [await issueBy(other, A), await issueBy(ca, HOST, { endorsementKeyPem })])
+      expect((await dial(server.port, key, {}, anchor)).text).toBe("hello");
+    server.stop();
+  });
+
+  for (const [identity, reason] of [
+    ["spiffe://other.mesh/ns/default/sa/a", "wrong_trust_domain"],
+    ["spiffe://test.mesh.example/ns/default/sa/a", "wrong_trust_domain"],
+    [HOST, "not_endorsed"],
+    ["spiffe://test.mesh/x/ns/ironmesh-system/sa/host.vm1", "not_endorsed"],
+  ] as const)
+    test(`${identity} of another CA is rejected by both ends, with every ALPN`, async () => {
+      const { server, ca, other, anchor } = await serveShared(identity);
+      const forged = await issueBy(other, identity, { endorsementKeyPem: createStatementKey() });
+      const proof = { cert: forged.certificates.join(""), key: forged.keyPem, servername: NAME };
+      for (const alpn of MESH_ALPNS)
+        await plainTls(server.port, { ...proof, ALPNProtocols: [alpn] });
+      await until(() => server.refused.length === MESH_ALPNS.length);
+      expect(server.refused).toEqual(MESH_ALPNS.map(() => reason));
+      const dialled = await dial(server.port, await issueBy(ca, A), { peers: [identity] }, anchor);
+      expect(dialled.reason).toEqual({ is: "connect_failed", code: reason });
+      server.stop();
+    });
+
+  test("a DNS name that looks like a SPIFFE ID is no identity", async () => {
+    const forged = await testLeaf(root, [`a.example, URI:${A}`]);
+    expect(await refusedBy((s) => dial(s.port, { ...forged, identity: A }))).toEqual([
+      "not_spiffe",
+    ]);
+  });
 });
 
 const plainTls = (port: number, options: tls.ConnectionOptions): Promise<void> =>

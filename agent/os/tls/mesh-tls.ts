@@ -21,7 +21,7 @@ import { OwnSources } from "../tcp/source-address.ts";
 import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { DialQueue } from "./dial-queue.ts";
-import { chainRefusal, onlyUri } from "./mesh-certificate.ts";
+import { chainRefusal, peerIdentity } from "./mesh-certificate.ts";
 import { MeshSessions, SESSIONS_MAX } from "./session-cache.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
 import {
@@ -43,7 +43,7 @@ export interface MeshIdentityKey {
 
 export interface MeshKeys {
   readonly identities: readonly MeshIdentityKey[];
-  /** PEM roots. */
+  /** Trust anchors (agent/io/trust-anchor.ts). */
   readonly trustBundle: readonly string[];
 }
 
@@ -297,11 +297,11 @@ export class MeshTls {
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(socket, certificate)) return "expired";
     if (this.#isRevoked(socket, certificate)) return "revoked";
-    const identity = onlyUri(certificate.subjectAltName);
-    if (identity === undefined) return "not_spiffe";
+    const identity = peerIdentity(certificate, fallback, this.#trust);
+    if (!identity.ok) return identity.error;
     const as = serverName === "" ? fallback : acceptor.identityFor(serverName);
     return {
-      identity,
+      identity: identity.value,
       serverName,
       alpn,
       as,
@@ -456,10 +456,10 @@ export class MeshTls {
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(socket, certificate)) return "expired";
     if (this.#isRevoked(socket, certificate)) return "revoked";
-    const identity = onlyUri(certificate.subjectAltName);
-    if (identity === undefined) return "not_spiffe";
-    if (!target.peers.includes(identity)) return "wrong_identity";
-    return { identity, serverName: target.serverName, alpn };
+    const identity = peerIdentity(certificate, target.as, this.#trust);
+    if (!identity.ok) return identity.error;
+    if (!target.peers.includes(identity.value)) return "wrong_identity";
+    return { identity: identity.value, serverName: target.serverName, alpn };
   }
 }
 

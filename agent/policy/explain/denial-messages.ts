@@ -265,6 +265,20 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
+    "wrong_trust_domain",
+    {
+      reason: "the client's certificate is for another trust domain",
+      hint: "another CA under the mesh's root issued it: give the client an identity in this mesh's trust domain",
+    },
+  ],
+  [
+    "not_endorsed",
+    {
+      reason: "the client claims an identity in ironmesh-system that no config server issued",
+      hint: "another CA under the mesh's root issued it: find out who requested that certificate",
+    },
+  ],
+  [
     "no_server_name",
     {
       reason: "the client sent no server name (SNI)",

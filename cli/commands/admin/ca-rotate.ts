@@ -190,7 +190,7 @@ async function watch(
 }
 
 const rootText = ({ caSha256 }: RotationStatus): string =>
-  `the mesh's root has the SHA-256 ${clean(caSha256)}`;
+  `the mesh's CA has the SHA-256 ${clean(caSha256)}`;
 
 function progressText(
   { phase, isPaused, notBeforeMs, hostCount, lagging, laggingServers }: RotationStatus,

@@ -44,7 +44,7 @@ export const addLogin: AddCommand = (program, cli) => {
     .argument("[server]", "address of the config server, as https://HOST:15010")
     .option(
       "--ca-sha256 <hash>",
-      "fingerprint of the mesh's root certificate: its SHA-256, as 64 hex digits",
+      "the CA's SHA-256 that the server prints at its start, as 64 hex digits",
     )
     .option(
       "--token-file <file>",

@@ -1,5 +1,8 @@
 // Implements `meshctl dashboard`: prints the dashboard's URL, the CA to trust, or the token to log
 // in with.
+
+import { rootOf, splitAnchors } from "../../../agent/io/trust-anchor.ts";
+import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
 import { CommandFailure } from "../../base/failure.ts";
 import {
   type AddCommand,
@@ -11,7 +14,6 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
-import { caSha256Of } from "../../client/contexts.ts";
 import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 
@@ -47,15 +49,16 @@ async function dashboard(cli: CommandContext, options: DashboardOptions): Promis
     await refuseSession(cli, options);
     terminal.out(token);
   }
-  if (options.ca === true) terminal.out(caPem.trimEnd());
+  const roots = splitAnchors(caPem).map(rootOf);
+  if (options.ca === true) terminal.out(roots.join("").trimEnd());
   if (options.token === true || options.ca === true) return;
   const url = await clientOf(cli, options).dashboard();
-  const caSha256 = caSha256Of(context);
-  await print(terminal, options.output, { url, caSha256 }, () => ({
+  const rootSha256 = sha256OfCertificate(roots[0] ?? "") ?? "";
+  await print(terminal, options.output, { url, rootSha256 }, () => ({
     columns: [],
     rows: [
       ["dashboard", url],
-      ["CA SHA-256", caSha256],
+      ["root SHA-256", rootSha256],
       ["log in", "at your OpenID provider, or with an operator token: meshctl dashboard --token"],
       ["trust it", "meshctl dashboard --ca > mesh-ca.pem, and import that into the browser"],
     ],

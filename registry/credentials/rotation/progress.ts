@@ -2,7 +2,8 @@
 // confirmation covers its disk, so it still counts after its session has ended.
 import * as z from "zod";
 import type { RotationStatus } from "../../../agent/api/operator/rotation.ts";
-import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
+import { sha256OfAnchor } from "../../../agent/io/trust-anchor.ts";
+import { anchorOfCa } from "../../ca/ca-files.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
 import type { Hub } from "../../push/hub.ts";
 import type { RootsRecord } from "./roots-record.ts";
@@ -30,8 +31,8 @@ export async function progressOf(
   const [hosts, skipped] = [hub.latest?.hosts ?? [], new Set(record.skipped)];
   const behind = shares.filter(({ share }) => share.sequence !== record.sequence);
   return {
-    caSha256: sha256OfCertificate(record.rootPem) ?? "",
-    nextSha256: record.next && sha256OfCertificate(record.next.root.certificatePem),
+    caSha256: sha256OfAnchor(record.rootPem) ?? "",
+    nextSha256: record.next && sha256OfAnchor(anchorOfCa(record.next)),
     phase: record.phase,
     isPaused: record.isPaused === true,
     notBeforeMs: record.notBeforeMs,

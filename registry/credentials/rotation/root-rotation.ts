@@ -211,7 +211,7 @@ export class RootRotation {
       // `meshctl ca move-root-key` has run on this server.
       const moved = {
         ...record,
-        current: { ...current, root: { certificatePem: record.rootPem } },
+        current: { ...current, root: { certificatePem: current.root.certificatePem } },
       };
       await this.#commit({ record: moved, action: "remove the root key from the store" });
       return;

@@ -17,18 +17,20 @@ import {
   type Successor,
 } from "../../../agent/api/session/trust.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
-import type { Ca } from "../../ca/ca-files.ts";
+import { rootOf, sha256OfAnchor } from "../../../agent/io/trust-anchor.ts";
+import { createStatementKey } from "../../../agent/pki/signed-statement.ts";
+import { anchorOfCa, type Ca, type MeshCa } from "../../ca/ca-files.ts";
 import type { Issuer } from "../../ca/issuer.ts";
 
 export interface RootsRecord {
   /** See TrustUpdate. */
   readonly sequence: number;
+  /** A trust anchor, like the roots in `retired` and `withdrawn`. */
   readonly rootPem: string;
   /** The CA of `rootPem`, for servers that still have a former one. Absent before a rotation. */
-  readonly current?: Ca | undefined;
+  readonly current?: MeshCa | undefined;
   /** Present while hosts trust two roots. */
-  readonly next?: Ca | undefined;
+  readonly next?: MeshCa | undefined;
   /** Absent: no rotation is running. */
   readonly phase?: RotationPhase | undefined;
   /** Wall time at which the phase began. */
@@ -57,15 +59,20 @@ interface TransitionDeps {
 
 export async function start(
   record: RootsRecord,
-  { ca, mode }: Extract<RotationRequest, { action: "start" }>,
+  { ca: given, mode }: Extract<RotationRequest, { action: "start" }>,
   deps: TransitionDeps,
 ): Promise<Result<Transition, string>> {
+  const ca = { ...given, endorsementKeyPem: createStatementKey() };
   const { certificatePem } = ca.root;
   if (record.phase !== undefined && mode !== "compromised")
     return err(
       "a rotation is running: run `meshctl ca rotate --resume`, or `meshctl ca rotate --abort`",
     );
-  if ([record, ...record.retired].some(({ rootPem }) => rootPem === certificatePem))
+  if (
+    [record, ...record.retired].some(
+      ({ rootPem }) => rootOf(rootPem).trim() === certificatePem.trim(),
+    )
+  )
     return err(
       "the mesh has or had this root: give a new root. `meshctl ca import` replaces only the intermediate",
     );
@@ -81,7 +88,7 @@ export async function start(
     return err("the new chain has a key of an earlier chain: give a chain whose keys are all new");
   return ok({
     record: enter(undefined, { ...replaced, skipped: [] }, deps).record,
-    action: `rotate root CA: replace the compromised root by ${sha256OfCertificate(certificatePem)}, and revoke all tokens and sessions`,
+    action: `rotate root CA: replace the compromised root by ${sha256OfAnchor(anchorOfCa(ca))}, and revoke all tokens and sessions`,
   });
 }
 
@@ -131,21 +138,21 @@ function enter(
 ): Transition {
   // The time exceeds any number that a restore has lost.
   const sequence = Math.max(record.sequence + 1, Math.floor(nowMs));
-  const roots = [record.rootPem, record.next?.root.certificatePem ?? []].flat();
+  const roots = [record.rootPem, record.next ? anchorOfCa(record.next) : []].flat();
   return {
     record: { ...record, sequence, phase, isPaused, sinceMs: nowMs, notBeforeMs: undefined },
-    action: `rotate root CA: phase ${phase}, trusting ${roots.map(sha256OfCertificate).join(" and ")}`,
+    action: `rotate root CA: phase ${phase}, trusting ${roots.map(sha256OfAnchor).join(" and ")}`,
   };
 }
 
 /** The statement cannot be taken back, so it is signed only when an abort is no longer possible. */
 async function withRoot(
   record: RootsRecord,
-  ca: Ca,
+  ca: MeshCa,
   isCompromised: boolean,
   { issuer }: TransitionDeps,
 ): Promise<RootsRecord> {
-  const successorPem = ca.root.certificatePem;
+  const successorPem = anchorOfCa(ca);
   const signed = await issuer.signLongLived(
     JSON.stringify({ successorPem, isCompromised } satisfies Successor),
   );
@@ -159,7 +166,7 @@ function withoutNext({ next, ...record }: RootsRecord): RootsRecord {
   if (next === undefined) return record;
   return {
     ...record,
-    withdrawn: [...record.withdrawn, next.root.certificatePem].slice(-FORMER_ROOTS_MAX),
+    withdrawn: [...record.withdrawn, anchorOfCa(next)].slice(-FORMER_ROOTS_MAX),
   };
 }
 

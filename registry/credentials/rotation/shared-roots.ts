@@ -4,7 +4,8 @@
 import { RENEWAL_SPREAD_MS_MAX, type TrustUpdate } from "../../../agent/api/session/trust.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import { err, ok } from "../../../agent/base/result.ts";
-import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
+import { sha256OfAnchor } from "../../../agent/io/trust-anchor.ts";
+import { anchorOfCa } from "../../ca/ca-files.ts";
 import type { Issuer } from "../../ca/issuer.ts";
 import type { SecretCipher } from "../../keys/secret-cipher.ts";
 import type { Access, AccessChange, Store } from "../../store/store.ts";
@@ -30,7 +31,7 @@ export class SharedRoots {
 
   constructor(deps: SharedRootsDeps) {
     this.#deps = deps;
-    this.#record = { sequence: 0, rootPem: deps.issuer.rootPem, retired: [], withdrawn: [] };
+    this.#record = { sequence: 0, rootPem: deps.issuer.anchor, retired: [], withdrawn: [] };
   }
 
   /**
@@ -71,7 +72,7 @@ export class SharedRoots {
     return {
       type: "trust",
       sequence,
-      roots: next === undefined ? [rootPem] : [rootPem, next.root.certificatePem],
+      roots: next === undefined ? [rootPem] : [rootPem, anchorOfCa(next)],
       issuing: phase === "renew" ? 1 : 0,
       // Without a second root, a certificate of another root is already useless.
       spreadMs:
@@ -88,7 +89,7 @@ export class SharedRoots {
       record = this.#decrypt(stored.sealed);
       if (record === undefined || !this.#knowsOwnRoot(record))
         throw new Error(
-          `this server's root has the SHA-256 ${issuer.caSha256}, but the mesh in Consul uses ${sha256OfCertificate(record?.rootPem ?? "")}: copy STATE_DIR/ca from a server of that mesh`,
+          `this server's CA has the SHA-256 ${issuer.caSha256}, but the mesh in Consul uses ${sha256OfAnchor(record?.rootPem ?? "")}: copy STATE_DIR/ca from a server of that mesh`,
         );
       await issuer.useRoots({ ...record, isNextIssuing: record.phase === "renew" });
     }
@@ -119,6 +120,6 @@ export class SharedRoots {
 
   #knowsOwnRoot(record: RootsRecord | undefined): boolean {
     const known = record === undefined ? [] : [record, ...record.retired];
-    return known.some(({ rootPem }) => sha256OfCertificate(rootPem) === this.#deps.issuer.caSha256);
+    return known.some(({ rootPem }) => sha256OfAnchor(rootPem) === this.#deps.issuer.caSha256);
   }
 }

@@ -115,7 +115,7 @@ export async function testRevocations(
 }
 
 const typeOf = (name: string): "url" | "ip" | "dns" =>
-  name.includes("://") ? "url" : /^[\d.]+$/.test(name) ? "ip" : "dns";
+  /^\w+:\/\//.test(name) ? "url" : /^[\d.]+$/.test(name) ? "ip" : "dns";
 
 const RSA = {
   name: "RSASSA-PKCS1-v1_5",

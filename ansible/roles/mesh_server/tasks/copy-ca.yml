@@ -7,7 +7,7 @@
   delegate_to: "{{ mesh_server_ca_source }}"
   loop: >-
     {{
-      ['trust-domain', 'mesh-secret', 'intermediate.pem', 'root-private.pem']
+      ['trust-domain', 'mesh-secret', 'endorsement-key.pem', 'intermediate.pem', 'root-private.pem']
       | map('regex_replace', '^', mesh_server_state ~ '/ca/') | list
     }}
   register: mesh_server_shared
