@@ -90,11 +90,11 @@ async function authenticate(
   fields: string,
   target = "/",
 ): Promise<string | undefined> {
-  let found = of.check(headOf(fields, target), nowMs, false);
+  let found = of.check(headOf(fields, target), nowMs);
   if (found?.is === "paused") {
-    const wait = found;
+    const [wait, held] = [found, of.verifications];
     await new Promise<void>((resolve) => wait.start(resolve));
-    found = of.check(headOf(fields, target), nowMs, true);
+    found = of.check(headOf(fields, target), nowMs, held);
   }
   if (found === undefined) return undefined;
   if (found.is === "verified") return String(found.claims["sub"]);
@@ -124,7 +124,7 @@ describe("a token", () => {
     const token = await sign({});
     for (let i = 0; i < 3; i++) expect(await authenticate(of, bearer(token))).toBe("alice");
     expect(verified).toBe(1);
-    expect(of.check(headOf(bearer(token)), nowMs, false)?.is).toBe("verified");
+    expect(of.check(headOf(bearer(token)), nowMs)?.is).toBe("verified");
     const [head = "", payload = "", signature = ""] = token.split(".");
     const forged = btoa(atob(payload).replace("alice", "admin")).replace(/=+$/, "");
     expect(await authenticate(of, bearer(`${head}.${forged}.${signature}`))).toBe(
@@ -376,7 +376,7 @@ describe("keys of an issuer", () => {
       Array.from({ length: 1_100 }, (_, i) => sign({}, "ES256", { kid: `${i}` })),
     );
     const results = bogus.map(
-      (token) => of.check(headOf(bearer(token)), nowMs, false, "greedy")?.is,
+      (token) => of.check(headOf(bearer(token)), nowMs, undefined, "greedy")?.is,
     );
     expect([results[500], results.at(-1)]).toEqual(["paused", "too_many"]);
     expect(await authenticate(of, bearer(await sign({})))).toBe("alice");
@@ -398,7 +398,7 @@ describe("headers for the app", () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256"), ...rule });
     const token = bearer(await sign(claims));
     await authenticate(of, token);
-    const found = of.check(headOf(token), nowMs, false);
+    const found = of.check(headOf(token), nowMs);
     return found?.is === "verified" ? new TextDecoder().decode(found.output) : found?.is;
   };
 

@@ -7,7 +7,7 @@ import { bytesOf, readLatin1 } from "../../base/bytes.ts";
 import type { TokenLocation, TokenRule } from "../jwt-rules.ts";
 import { cookiesNamed, type FoundParam, paramsNamed, type TokenHead } from "./token-locations.ts";
 import type { RefusedToken, TokenResult, VerifiedToken } from "./validate.ts";
-import type { JwtVerifier } from "./verifier.ts";
+import { isCurrent, type JwtVerifier, type Verification } from "./verifier.ts";
 
 /**
  * Some token is still being verified. The request must be checked again after the callback, or
@@ -62,7 +62,7 @@ const TOO_MANY: TooManyTokens = { is: "too_many" };
 /** Maximum tokens per request. Further ones are not checked, so the request is rejected. */
 const TOKENS_MAX = 8;
 const MANY_IN_ONE: RefusedToken = { ...OVERDUE, reason: "more than 8 tokens in one request" };
-/** Time allowed for verification, on top of the slowest issuer's key timeout. */
+/** Added to the slowest issuer's key timeout. A signature check that takes longer is still awaited. */
 const VERIFY_MS = 1_000;
 
 /** Finds and verifies the JWTs of requests, for one list of rules. */
@@ -77,6 +77,10 @@ export class Authenticator {
   #waits: Promise<void>[] = [];
   #count = 0;
   #caller = "";
+  #held: readonly Verification[] | undefined;
+  /** Reused between requests. Only the first `#usedCount` belong to the current one. */
+  readonly #used: Verification[] = [];
+  #usedCount = 0;
 
   constructor(rules: readonly TokenRule[], verifier: JwtVerifier) {
     this.rules = rules;
@@ -87,14 +91,21 @@ export class Authenticator {
   }
 
   /**
-   * `hasWaited`: the request was already paused for its tokens, and is not paused again. `caller`
-   * identifies the client, and all local processes count as one.
+   * `held`: the `verifications` of this request before its pause. `caller` identifies the client,
+   * and all local processes count as one.
    */
-  check(head: TokenHead, wallMs: number, hasWaited: boolean, caller = ""): Authentication {
+  check(
+    head: TokenHead,
+    wallMs: number,
+    held?: readonly Verification[],
+    caller = "",
+  ): Authentication {
     this.#caller = caller;
     this.#found = undefined;
     this.#refused = undefined;
     this.#count = 0;
+    this.#usedCount = 0;
+    this.#held = held;
     for (const location of this.#locations) this.#checkLocation(location, head, wallMs);
     if (this.#refused !== undefined) {
       this.#waits = [];
@@ -103,7 +114,17 @@ export class Authenticator {
     if (this.#waits.length === 0) return this.#found;
     const waits = this.#waits;
     this.#waits = [];
-    return hasWaited ? OVERDUE : new TokenWait(waits, this.#withinMs);
+    return new TokenWait(waits, this.#withinMs);
+  }
+
+  /** Those of the last check(), which its request must keep during any pause. */
+  get verifications(): readonly Verification[] {
+    return this.#used.slice(0, this.#usedCount);
+  }
+
+  /** Call instead of check() for a request whose tokens are not verified. */
+  skip(): void {
+    this.#usedCount = 0;
   }
 
   #checkLocation(location: LocationRules, head: TokenHead, wallMs: number): void {
@@ -147,32 +168,48 @@ export class Authenticator {
       this.#refused ??= MANY_IN_ONE;
       return MANY_IN_ONE;
     }
-    const { owner, rules } = location;
-    const known =
-      this.#verifier.find(bytes, start, end, owner, wallMs) ??
-      this.#verifier.verify(readLatin1(bytes, start, end), rules, owner, this.#caller) ??
-      TOO_MANY;
+    const known = this.#resultOf(location, bytes, start, end, wallMs);
     if (known instanceof Promise) {
       this.#waits.push(known);
       return undefined;
     }
-    if (known.is !== "verified") this.#refused ??= known;
+    // An earlier token's rejection comes first, whether or not it is cached.
+    if (known.is !== "verified") this.#refused ??= this.#waits.length === 0 ? known : undefined;
     else if (this.#found === undefined || this.#isBefore(known, this.#found)) this.#found = known;
     return known;
+  }
+
+  #resultOf(
+    { owner, rules }: LocationRules,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    wallMs: number,
+  ): Verification["result"] | TooManyTokens {
+    const held = this.#held && findIn(this.#held, bytes.subarray(start, end), owner);
+    if (held?.awaitsKeys === true) return OVERDUE;
+    // A rejection is final for its request, which could otherwise fetch keys without end.
+    const verification =
+      held !== undefined && (settled(held)?.is === "refused" || isCurrent(held, wallMs))
+        ? held
+        : (this.#verifier.find(bytes, start, end, owner, wallMs) ??
+          this.#verifier.verify(readLatin1(bytes, start, end), rules, owner, this.#caller));
+    if (verification === undefined) return TOO_MANY;
+    this.#used[this.#usedCount++] = verification;
+    return verification.result;
   }
 
   /**
    * Returns the query tokens that the app must not receive, last first. Remove them after the
    * request is checked and decided.
    */
-  paramsToCut(head: TokenHead, wallMs: number): readonly FoundParam[] {
+  paramsToCut(head: TokenHead): readonly FoundParam[] {
     if (head.queryEnd === head.queryStart) return NO_PARAMS;
     const found = this.#locations.flatMap(({ at, owner }) =>
       at.is !== "param"
         ? []
         : paramsNamed(head.query, at.name).filter(({ token }) => {
-            const bytes = bytesOf(token);
-            const known = this.#verifier.find(bytes, 0, bytes.length, owner, wallMs);
+            const known = settled(findIn(this.verifications, bytesOf(token), owner));
             return known?.is !== "verified" || known.rule.isForwarded !== true;
           }),
     );
@@ -209,6 +246,18 @@ function locationsOf(rules: readonly TokenRule[], verifier: JwtVerifier): Locati
     owner: verifier.newOwner(),
   }));
 }
+
+const findIn = (all: readonly Verification[], token: Uint8Array, owner: number) =>
+  all.find((known) => known.owner === owner && isSameToken(known.bytes, token));
+
+function isSameToken(a: Uint8Array, b: Uint8Array): boolean {
+  if (a.length !== b.length) return false;
+  for (let at = 0; at < a.length; at++) if (a[at] !== b[at]) return false;
+  return true;
+}
+
+const settled = (verification: Verification | undefined): TokenResult | undefined =>
+  verification?.result instanceof Promise ? undefined : verification?.result;
 
 const NO_PARAMS: readonly FoundParam[] = [];
 const SPACE = 32;

@@ -3,9 +3,8 @@
 // them cannot evict valid ones.
 
 export interface CacheKey {
+  /** The whole token. The cache keeps this array. */
   readonly bytes: Uint8Array;
-  readonly start: number;
-  readonly end: number;
   /**
    * Identifies the list of rules, because the same token may have another result under other rules.
    */
@@ -26,7 +25,7 @@ interface Entry<T> {
 /** Estimated size of an entry besides the token: its claims. */
 const ENTRY_BYTES = 2_048;
 
-export class TokenCache<T> {
+export class TokenCache<T extends CacheKey> {
   readonly #bytesMax: number;
   /** Keyed by hash, in eviction order. On a collision, the newer entry wins. */
   readonly #entries = new Map<number, Entry<T>>();
@@ -52,8 +51,8 @@ export class TokenCache<T> {
   }
 
   /** `valueBytes`: memory that the value holds besides the token's claims. */
-  add({ bytes, start, end, owner }: CacheKey, value: T, valueBytes = 0): void {
-    const own = bytes.slice(start, end);
+  add(value: T, valueBytes = 0): void {
+    const { bytes: own, owner } = value;
     const hash = hashOf(own, 0, own.length, owner);
     this.#remove(hash);
     const view = new DataView(own.buffer, own.byteOffset, own.length);

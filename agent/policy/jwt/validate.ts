@@ -54,6 +54,11 @@ export interface VerifyDeps {
   verify(token: string, algorithm: string, key: PublicKey): Promise<boolean>;
 }
 
+export interface Progress {
+  /** True while the verification waits for its issuer. All other steps end by themselves. */
+  awaitsKeys: boolean;
+}
+
 const FOREVER = Number.POSITIVE_INFINITY;
 /** Allowed clock skew, which is Envoy's default. */
 export const CLOCK_SKEW_MS = 60_000;
@@ -90,10 +95,11 @@ export function precheckToken(
 export async function verifyToken(
   { token, rules }: UnverifiedToken,
   deps: VerifyDeps,
+  progress: Progress,
 ): Promise<TokenResult> {
   let failed: RefusedToken | undefined;
   for (const rule of rules) {
-    const found = await verifyWithRule(rule, token, deps);
+    const found = await verifyWithRule(rule, token, deps, progress);
     if (found.is === "verified") return found;
     failed ??= found;
   }
@@ -104,11 +110,16 @@ async function verifyWithRule(
   rule: TokenRule,
   token: ParsedToken,
   deps: VerifyDeps,
+  progress: Progress,
 ): Promise<TokenResult> {
   const { keys: jwks, verify, wallMs } = deps;
   const keys = jwks.of(rule.keys);
   const find = () => keysFor(keys.keys ?? [], token.algorithm, token.keyId);
-  if (find().length === 0) await jwks.renew(rule.keys);
+  if (find().length === 0 && rule.keys.is === "url") {
+    progress.awaitsKeys = true;
+    await jwks.renew(rule.keys);
+    progress.awaitsKeys = false;
+  }
   const candidates = find().slice(0, KEYS_TRIED_MAX);
   const { changes, removals } = keys;
   if (candidates.length === 0)
@@ -127,7 +138,7 @@ async function verifyWithRule(
   for (const key of candidates) {
     if (!(await verify(token.text, token.algorithm, key))) continue;
     // A key was removed during verification, and it may be this one.
-    if (keys.removals !== removals) return verifyWithRule(rule, token, deps);
+    if (keys.removals !== removals) return verifyWithRule(rule, token, deps, progress);
     return accept(rule, token, keys, removals);
   }
   return { ...refused("Jwt verification fails"), keys, changes };

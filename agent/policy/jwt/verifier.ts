@@ -2,12 +2,12 @@
 // verified once, however many requests carry it.
 import { DynamicQuota } from "../../base/dynamic-quota.ts";
 import type { TokenRule } from "../jwt-rules.ts";
-import { TokenCache } from "./token-cache.ts";
+import { type CacheKey, TokenCache } from "./token-cache.ts";
 import {
+  type Progress,
   precheckToken,
   type RefusedToken,
   type TokenResult,
-  type VerifiedToken,
   type VerifyDeps,
   verifyToken,
 } from "./validate.ts";
@@ -19,6 +19,27 @@ export interface JwtVerifierDeps extends VerifyDeps {
    * caller's event loop yields.
    */
   onVerifying?(): void;
+}
+
+/** One token's check under one list of rules. A paused request holds its own, whatever the caches keep. */
+export interface Verification extends CacheKey, Progress {
+  /** A promise until the result is known. It never rejects. */
+  result: TokenResult | Promise<void>;
+}
+
+const FAILED: RefusedToken = {
+  is: "refused",
+  status: 401,
+  reason: "Jwt verification fails",
+  untilMs: 0,
+};
+
+/** False once the time or a change of the keys may give another result. */
+export function isCurrent({ result }: Verification, wallMs: number): boolean {
+  if (result instanceof Promise) return true;
+  if (result.untilMs <= wallMs) return false;
+  if (result.is === "verified") return result.removals === result.keys.removals;
+  return wallMs >= (result.fromMs ?? 0) && result.changes === result.keys?.changes;
 }
 
 /** Cache sizes per thread. A token is typically 1 or 2 KB. */
@@ -33,9 +54,9 @@ const IN_FLIGHT_MAX = 1_024;
 
 export class JwtVerifier {
   readonly #deps: JwtVerifierDeps;
-  readonly #good = new TokenCache<VerifiedToken>(GOOD_BYTES_MAX);
-  readonly #bad = new TokenCache<RefusedToken>(BAD_BYTES_MAX);
-  readonly #inFlight = new Map<string, Promise<void>>();
+  readonly #good = new TokenCache<Verification>(GOOD_BYTES_MAX);
+  readonly #bad = new TokenCache<Verification>(BAD_BYTES_MAX);
+  readonly #inFlight = new Map<string, Verification>();
   readonly #quota = new DynamicQuota(IN_FLIGHT_MAX);
   #owners = 0;
 
@@ -58,52 +79,52 @@ export class JwtVerifier {
     end: number,
     owner: number,
     wallMs: number,
-  ): TokenResult | undefined {
+  ): Verification | undefined {
     const good = this.#good.find(bytes, start, end, owner);
-    if (good !== undefined && good.untilMs > wallMs && good.removals === good.keys.removals)
-      return good;
+    if (good !== undefined && isCurrent(good, wallMs)) return good;
     const bad = this.#bad.find(bytes, start, end, owner);
-    if (bad === undefined || bad.untilMs <= wallMs || wallMs < (bad.fromMs ?? 0)) return undefined;
-    return bad.keys === undefined || bad.changes === bad.keys.changes ? bad : undefined;
+    return bad !== undefined && isCurrent(bad, wallMs) ? bad : undefined;
   }
 
   /**
-   * Returns a rejection that needs no signature check, or a promise that resolves when find() has
-   * the result. Undefined: too many verifications are in flight.
+   * Starts or joins the token's verification. A rejection that needs no signature check has its
+   * result at once. Undefined: too many verifications are in flight.
    */
   verify(
     text: string,
     rules: readonly TokenRule[],
     owner: number,
     caller: string,
-  ): RefusedToken | Promise<void> | undefined {
+  ): Verification | undefined {
     const key = `${owner} ${text}`;
     const underWay = this.#inFlight.get(key);
     if (underWay !== undefined) return underWay;
+    const bytes = Uint8Array.from(text, (c) => c.charCodeAt(0));
+    const verification: Verification = { bytes, owner, awaitsKeys: false, result: FAILED };
     const prechecked = precheckToken(text, rules, this.#deps.wallMs());
     if (prechecked.is === "refused") {
-      this.#cache(text, owner, prechecked);
-      return prechecked;
+      this.#complete(verification, prechecked);
+      return verification;
     }
     if (!this.#quota.hasCapacityFor(caller)) return undefined;
     this.#quota.take(caller, 1);
-    const done = verifyToken(prechecked, this.#deps)
-      .then((result) => this.#cache(text, owner, result))
-      .catch(this.#deps.bug)
-      .finally(() => {
-        this.#inFlight.delete(key);
-        this.#quota.take(caller, -1);
-      });
-    this.#inFlight.set(key, done);
+    const end = (result: TokenResult): void => {
+      this.#inFlight.delete(key);
+      this.#quota.take(caller, -1);
+      this.#complete(verification, result);
+    };
+    verification.result = verifyToken(prechecked, this.#deps, verification).then(end, (error) => {
+      end(FAILED);
+      this.#deps.bug(error);
+    });
+    this.#inFlight.set(key, verification);
     this.#deps.onVerifying?.();
-    return done;
+    return verification;
   }
 
-  #cache(text: string, owner: number, result: TokenResult): void {
-    // Tokens are ASCII. A non-ASCII one stays invalid, and is parsed again each time.
-    const bytes = Uint8Array.from(text, (c) => c.charCodeAt(0));
-    const key = { bytes, start: 0, end: bytes.length, owner };
-    if (result.is === "verified") this.#good.add(key, result, result.output.length);
-    else this.#bad.add(key, result);
+  #complete(verification: Verification, result: TokenResult): void {
+    verification.result = result;
+    if (result.is === "verified") this.#good.add(verification, result.output.length);
+    else this.#bad.add(verification);
   }
 }

@@ -30,6 +30,11 @@ export interface HttpFilter<State = unknown, Request = FilterRequest> {
    */
   onRouted?(request: Request): void;
   /**
+   * Called if this filter or a later one pauses the request, in the same event as onRequest(). A
+   * result from a cache must stay with the pause, because the cache may drop it.
+   */
+  onPaused?(pause: Pause): void;
+  /**
    * Receives the final response head or local reply, if onRequest() called watchResponse(). Filters
    * run in reverse order. 1xx responses and retried responses bypass this hook.
    */

@@ -1,6 +1,6 @@
 // Tests an app's concurrency limit and fair queuing of its callers, through the real data path in
 // virtual time.
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { app, ok, settle } from "../../../test/support/http/http-conversation.ts";
 import {
@@ -10,6 +10,9 @@ import {
   serverWorkload,
   VIP,
 } from "../../../test/support/mesh/mesh-fixture.ts";
+import { keySetOf, Signer } from "../../../test/support/security/tokens.ts";
+import { compileTokenRules } from "../../policy/compile/workloads/request-authentication.ts";
+import { TokenCache } from "../../policy/jwt/token-cache.ts";
 import type { FilterConfig } from "../../policy/local-workload.ts";
 
 const RESPONSE_MS = 100;
@@ -209,3 +212,25 @@ test.each([3, 4])(
     expect(modest.filter(isServed)).toHaveLength(50);
   },
 );
+
+test("a queued request keeps its turn if the cache drops its token", async () => {
+  const [{ mesh }, signer] = [serving(), await Signer.make("ES256")];
+  const [at, spec] = [
+    { namespace: "default", labels: {} },
+    { jwtRules: [{ issuer: "a", jwks: keySetOf(signer) }] },
+  ];
+  const tokenRules = compileTokenRules([{ ...at, name: "a", title: "", spec }], at, "istio-system");
+  mesh.swapServer({ workloads: [serverWorkload({ concurrencyLimit: LIMIT, tokenRules })] });
+  const text = GET.replace("/ ", `/?access_token=${await signer.sign({ iss: "a" })} `);
+  const first = send(mesh, "10.0.0.9", text);
+  while (first.text === "") {
+    await mesh.server.tokensVerified();
+    mesh.clock.pass(RESPONSE_MS);
+  }
+  const ends = Array.from({ length: 6 }, () => send(mesh, "10.0.0.9", text));
+  mesh.clock.pass(RESPONSE_MS / 2);
+  const find = spyOn(TokenCache.prototype, "find").mockReturnValue(undefined);
+  mesh.clock.pass(5 * RESPONSE_MS); // no signature check can end meanwhile
+  find.mockRestore();
+  expect(ends.map((end) => end.text.slice(9, 12))).toEqual(Array(6).fill("200"));
+});

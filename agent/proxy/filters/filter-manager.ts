@@ -113,7 +113,10 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   }
 
   #stop(result: LocalReply | Pause, position: number): LocalReply | Pause {
-    if (result.is === "paused") pausedAt.set(result, position);
+    if (result.is === "paused") {
+      pausedAt.set(result, position);
+      for (let i = 0; i <= position; i++) this.chain.byPosition[i]?.onPaused?.(result);
+    }
     const stopped = this.#watched(result);
     this.reset(this.proxy.headView, undefined);
     return stopped;

@@ -2,11 +2,11 @@
 // and passes claims to the app in headers.
 
 import type { ReachedPort } from "../../policy/authz/attributes.ts";
-import { Authenticator, TokenWait } from "../../policy/jwt/authenticate.ts";
+import { Authenticator } from "../../policy/jwt/authenticate.ts";
 import { JwksCache, type JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import { isPreflight } from "../../policy/jwt/token-locations.ts";
 import type { RefusedToken } from "../../policy/jwt/validate.ts";
-import { JwtVerifier } from "../../policy/jwt/verifier.ts";
+import { JwtVerifier, type Verification } from "../../policy/jwt/verifier.ts";
 import type { TokenRule } from "../../policy/jwt-rules.ts";
 import { isInScope } from "../../policy/policy-scope.ts";
 import { forbidTrailer } from "../../protocol/http1/body.ts";
@@ -75,9 +75,19 @@ class JwtFilter implements HttpFilter {
   }
 
   onRouted({ head }: FilterRequest): void {
-    this.#current?.stripTokens(head, this.#proxy.deps.clock.wallMs());
+    this.#current?.stripTokens(head);
+  }
+
+  onPaused(pause: Pause): void {
+    this.#current?.holdDuring(pause);
   }
 }
+
+/** The verifications of each paused request, because the caches may drop them before it resumes. */
+const held = new WeakMap<Pause, readonly Verification[]>();
+
+const heldBy = (pause: Pause): readonly Verification[] | undefined =>
+  held.get(pause) ?? (pause.before && heldBy(pause.before));
 
 /** The headers that only a verified token may fill. */
 export const claimHeadersOf = (rules: readonly TokenRule[]): string[] =>
@@ -152,14 +162,19 @@ export class JwtAuthenticator {
   ): RefusedToken | LocalReply | Pause | undefined {
     const { head } = view;
     this.sanitize(head);
-    if (isPreflight(head)) return undefined;
-    const found = this.#authenticator.check(head, wallMs, pause instanceof TokenWait, caller);
+    if (isPreflight(head)) return void this.#authenticator.skip();
+    const found = this.#authenticator.check(head, wallMs, pause && heldBy(pause), caller);
     if (found === undefined) return undefined;
     if (found.is === "too_many") return localReply(FAILURES.too_many_paused);
     if (found.is === "paused") return Object.assign(found, { before: pause });
     if (found.is !== "verified") return found;
     view.user = found;
     return appendFields(head, found.output) ? undefined : localReply(FAILURES.head_too_long);
+  }
+
+  /** Call if the request of the last admit() pauses, for any reason. */
+  holdDuring(pause: Pause): void {
+    held.set(pause, this.#authenticator.verifications);
   }
 
   /** Drops the headers that only a verified token may fill, and look-alikes of token headers. */
@@ -177,15 +192,16 @@ export class JwtAuthenticator {
       this.#authenticator.rules.map((rule) => ({ ...rule, isForwarded: true })),
       this.#verifier,
     );
-    const found = this.#reader.check(view.head, wallMs, pause instanceof TokenWait);
-    if (found?.is === "paused") return Object.assign(found, { before: pause });
+    const found = this.#reader.check(view.head, wallMs, pause && heldBy(pause));
     if (found?.is === "verified") view.user = found;
-    return undefined;
+    if (found?.is !== "paused") return undefined;
+    held.set(found, this.#reader.verifications);
+    return Object.assign(found, { before: pause });
   }
 
   /** Removes tokens from the query, in place. Call it only once the request is admitted. */
-  stripTokens(head: RequestHead, wallMs: number): void {
-    for (const { start, end } of this.#authenticator.paramsToCut(head, wallMs)) {
+  stripTokens(head: RequestHead): void {
+    for (const { start, end } of this.#authenticator.paramsToCut(head)) {
       cutQuery(head, head.queryStart + start, head.queryStart + end);
       head.drop("x-envoy-original-path"); // an earlier hop's rewrite copied the query there
     }

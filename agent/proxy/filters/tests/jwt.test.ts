@@ -1,7 +1,7 @@
 // Tests JWT authentication in the data path: which requests pass, what the app receives, and that
 // clients cannot forge claims.
 
-import { beforeAll, describe, expect, test } from "bun:test";
+import { afterEach, beforeAll, describe, expect, mock, spyOn, test } from "bun:test";
 import { Hop, OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import {
   endpoint,
@@ -17,6 +17,7 @@ import type { RequestAuthenticationSpec } from "../../../api/security/request-au
 import { compileMatch } from "../../../policy/compile/routes/route-fields.ts";
 import { compileTokenRules } from "../../../policy/compile/workloads/request-authentication.ts";
 import { explainDecision } from "../../../policy/explain/explain-decision.ts";
+import { TokenCache } from "../../../policy/jwt/token-cache.ts";
 import type { LocalWorkload } from "../../../policy/local-workload.ts";
 import type { HttpRoute } from "../../../policy/routing.ts";
 import type { Snapshot } from "../../../policy/snapshot.ts";
@@ -78,6 +79,48 @@ async function request(hop: Hop, { method = "GET", target = "/a", fields = "" }:
   return { status: Number(response.slice(9, 12)), response, app: hop.seen.slice(seen) };
 }
 const bearer = (token: string): string => `Authorization: Bearer ${token}\r\n`;
+
+describe("a valid token passes", () => {
+  const get = (fields: string) => `GET /a HTTP/1.1\r\nhost: server\r\n${fields}\r\n`;
+  const dropCache = () => spyOn(TokenCache.prototype, "find").mockReturnValue(undefined);
+  afterEach(() => void mock.restore());
+
+  test("if the cache keeps nothing, and is forwarded as configured", async () => {
+    dropCache();
+    const target = `/a?access_token=${await alice()}`;
+    const { status, app } = await request(appWith({ forwardOriginalToken: true }), { target });
+    expect([status, app.split(" ")[1]]).toEqual([200, target]);
+  });
+
+  test("if the cache drops it while another token is verified", async () => {
+    const [hop, fields] = [appWith(), bearer(await alice())];
+    await request(hop, { fields });
+    hop.send(get(fields).replace("/a", `/b?access_token=${await alice({ n: 2 })}`));
+    dropCache();
+    await settle(hop);
+    expect(hop.seen).toContain("GET /b ");
+  });
+
+  test("if its signature check outlasts the time for fetching keys", async () => {
+    const hop = appWith();
+    hop.send(get(bearer(await alice())));
+    hop.pass(5_000);
+    await settle(hop);
+    expect(hop.client.text).toStartWith("HTTP/1.1 200");
+  });
+
+  test.each([
+    [ISSUER, 200],
+    ["https://other.example.com", 401],
+  ])("only under the rules that arrive during its check: %s gives %d", async (issuer, status) => {
+    const hop = appWith();
+    hop.send(get(bearer(await alice())));
+    const tokenRules = rulesOf({ issuer, jwks: keySetOf(signer), forwardOriginalToken: true });
+    hop.mesh.swapServer({ workloads: [serverWorkload({ tokenRules })] });
+    await settle(hop);
+    expect(hop.client.text).toStartWith(`HTTP/1.1 ${status}`);
+  });
+});
 
 describe("the app", () => {
   test("gets the request without the token, and without delay once the token is cached", async () => {
