@@ -1,7 +1,7 @@
 // The trust bundle: the trust anchors of a trust domain. It is replaced as a whole, and
 // identified by a hash so that holders can check whether theirs is current.
 import { err, ok, type Result } from "../base/result.ts";
-import { isEndorsed, isSystemIdentity, rootOf, sha256OfAnchor } from "../io/trust-anchor.ts";
+import { claimedAnchors, rootOf, sha256OfAnchor } from "../io/trust-anchor.ts";
 import { PEM_BYTES_MAX, readPem } from "./pem.ts";
 import { sha256Hex } from "./sha256.ts";
 
@@ -58,19 +58,18 @@ export class TrustBundle implements TrustRoots {
 }
 
 /**
- * Whether the anchor's root signed the last certificate of a PEM chain, and its key endorsed a
- * system identity. It validates nothing else.
+ * Whether the anchor's root signed the last certificate of a PEM chain, and the leaf names no other
+ * endorsement key. It validates nothing else.
  */
 export function endsAtRoot(certificates: readonly string[], anchor: string): boolean {
+  const [, claimed] = claimedAnchors([certificates[0] ?? "", rootOf(anchor)]);
+  if (claimed !== anchor && claimed !== rootOf(anchor)) return false;
   const { X509Certificate } = process.getBuiltinModule("node:crypto");
   try {
-    const [leaf, last, root] = [
-      new X509Certificate(certificates[0] ?? ""),
+    const [last, root] = [
       new X509Certificate(certificates.at(-1) ?? ""),
       new X509Certificate(rootOf(anchor)),
     ];
-    if (isSystemIdentity(leaf.subjectAltName ?? "") && !isEndorsed(leaf.raw, [anchor]))
-      return false;
     return last.issuer === root.subject && last.verify(root.publicKey);
   } catch {
     return false; // a damaged certificate

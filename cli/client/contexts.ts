@@ -1,3 +1,6 @@
+// Stores the CLI's login contexts (server URL, CA and operator token) in
+// ~/.config/ironmesh/contexts.json. The mode is 0600, because the file holds tokens.
+// IRONMESH_CONFIG overrides the path.
 import { mkdirSync, readFileSync, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";

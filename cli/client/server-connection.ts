@@ -1,3 +1,6 @@
+// Opens TLS to a config server, and verifies it before sending anything. The chain must end in the
+// context's CA, and the SPIFFE ID must be the config server's, because every agent has a
+// certificate from the same CA. Trust starts with the trust anchor's SHA-256.
 import { connect, type DetailedPeerCertificate, type TLSSocket } from "node:tls";
 import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
 import {

@@ -141,7 +141,8 @@ async function connected(server: Registry, host: string, as: Credentials): Promi
 }
 
 test("a server with the mesh secret but another root does not start", async () => {
-  cpSync(join(root, "one/ca/mesh-secret"), join(root, "other-root/ca/mesh-secret"));
+  for (const name of ["mesh-secret", "endorsement-key.pem"])
+    cpSync(join(root, "one/ca", name), join(root, "other-root/ca", name));
   await expect(start(join(root, "other-root"))).rejects.toThrow(`Consul uses ${first.caSha256}`);
 });
 

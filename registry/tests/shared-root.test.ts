@@ -48,7 +48,7 @@ afterAll(() => Promise.all([mesh.close(), other.close()]));
 describe("a server rejects another CA's certificate", () => {
   test("for a config server", async () => {
     const query = async (more: object) =>
-      post("/v1/servers/rotation", {}, await issueBy(readCa(sibling), SERVER, more));
+      post("/servers/rotation", {}, await issueBy(readCa(sibling), SERVER, more));
     expect(await query({})).toContain("only a config server of this mesh");
     expect(await query(endorsed())).toBe("ok");
   });
@@ -59,7 +59,7 @@ describe("a server rejects another CA's certificate", () => {
       post(
         "/v1/certificates",
         body,
-        await issueBy(readCa(sibling), HOST, { serial: hostSerial, ...more }),
+        await issueBy(readCa(sibling), HOST, { serial: hostSerial, backdateMs: 0, ...more }),
       );
     expect(await renew({})).toContain("not_endorsed");
     expect(await renew({ lifetimeMs: 0 })).toContain("not_endorsed");

@@ -7,7 +7,7 @@ import { request } from "node:https";
 import type { AddressInfo } from "node:net";
 import { createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { createServer as createTlsServer } from "node:tls";
 import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
 import { hostIdentity, serverIdentity, spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
@@ -34,6 +34,7 @@ import {
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { processTerminal } from "../../cli/base/terminal.ts";
 import { waitForAgents } from "../../cli/client/wait-for-agents.ts";
+import { CaFiles } from "../../registry/ca/ca-files.ts";
 import { type Registry, startRegistry } from "../../registry/registry.ts";
 import { blockDirectory, stateFilesIn } from "../support/base/state-files.ts";
 import { eventually } from "../support/hosts/hosts.ts";
@@ -330,7 +331,7 @@ async function impostor(chain: readonly string[], keyPem: string) {
   };
 }
 
-async function leafOf(identity: string) {
+async function leafOf(identity: string, endorsementKeyPem?: string) {
   const common = { trustDomain: TRUST_DOMAIN, nowMs: clock.wallMs(), lifetimeMs: 3_600_000 };
   const ca = await createRoot(common);
   const intermediate = await createIntermediate(ca, common);
@@ -340,13 +341,16 @@ async function leafOf(identity: string) {
   const leaf = await issueCertificate(intermediate, {
     ...csr.value,
     ...common,
+    endorsementKeyPem,
     ips: ["127.0.0.1"],
   });
   return { chain: [leaf, intermediate.certificatePem, ca.certificatePem], keyPem, ca };
 }
 
 test("a server that presents the pinned root without being signed by it never receives the secret", async () => {
-  const theirs = await leafOf(serverIdentity(TRUST_DOMAIN));
+  // With the endorsement key, the pin matches, and only the chain is wrong.
+  const keyPem = new CaFiles(dirname(registry.operatorTokenFile)).readEndorsementKey();
+  const theirs = await leafOf(serverIdentity(TRUST_DOMAIN), keyPem);
   const [leaf = "", intermediate = ""] = theirs.chain;
   const server = await impostor([leaf, intermediate, ...registry.trustBundle], theirs.keyPem);
   const token = writeJoinToken({ ...(await tokenFor("vm-h", [])), servers: [server.url] });

@@ -64,6 +64,7 @@ test("reading metrics requires a valid mesh certificate of a listed service acco
   for (const leaf of [
     undefined,
     await testLeaf(root, idOf("other")),
+    await testLeaf(root, ["spiffe://other.example/ns/monitoring/sa/prometheus"]),
     await testLeaf(root, idOf("prometheus"), -60_000),
     await testLeaf(await testCa(), idOf("prometheus")),
   ])

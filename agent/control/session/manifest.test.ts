@@ -1,9 +1,13 @@
 // Tests verification of signed manifests and of the server's identity.
 import { beforeAll, expect, test } from "bun:test";
+import { X509Certificate } from "node:crypto";
 import { hostIdentity, serverIdentity } from "../../api/schema/spiffe.ts";
 import type { SignedManifest } from "../../api/session/session.ts";
+import { writeAnchor } from "../../io/trust-anchor.ts";
+import { publicEndorsementKey } from "../../pki/leaf-der.ts";
 import { verifySigned } from "../../pki/server-signature.ts";
 import { openSigningKey, signText } from "../../pki/signature.ts";
+import { createStatementKey } from "../../pki/signed-statement.ts";
 import type { CaKeyPair } from "../../pki/x509.ts";
 import {
   createCsr,
@@ -21,19 +25,28 @@ const SERVER = serverIdentity("mesh.test");
 const MANIFEST = { epoch: 1, version: 2, host: "vm-1", units: ["a".repeat(64)], issuedAtMs: NOW };
 const PAYLOAD = JSON.stringify(MANIFEST);
 
+const endorsementKeyPem = createStatementKey();
 let intermediate: CaKeyPair;
 let trust: { trustDomain: string; roots: string[] };
 beforeAll(async () => {
   const root = await createRoot(request);
   intermediate = await createIntermediate(root, request);
-  trust = { trustDomain: "mesh.test", roots: [root.certificatePem] };
+  trust = {
+    trustDomain: "mesh.test",
+    roots: [writeAnchor(root.certificatePem, publicEndorsementKey(endorsementKeyPem))],
+  };
 });
 
 async function signedBy(identity: string, payload = PAYLOAD): Promise<SignedManifest> {
   const { csrPem, keyPem } = await createCsr(identity);
   const csr = await readCsr(csrPem);
   if (!csr.ok) throw new Error(csr.error);
-  const leaf = await issueCertificate(intermediate, { ...csr.value, nowMs: NOW, lifetimeMs: HOUR });
+  const leaf = await issueCertificate(intermediate, {
+    ...csr.value,
+    nowMs: NOW,
+    lifetimeMs: HOUR,
+    endorsementKeyPem,
+  });
   const signature = await signText(await openSigningKey(keyPem), payload);
   return { payload, signature, certificates: [leaf, intermediate.certificatePem] };
 }
@@ -75,13 +88,15 @@ test("a manifest signed by an expired certificate or without a chain is refused"
   );
 });
 
-test("only the SPIFFE ID identifies the server, regardless of other SANs and its address", () => {
+test("only the SPIFFE ID identifies the server, regardless of other SANs and its address", async () => {
+  const { raw } = new X509Certificate((await signedBy(SERVER)).certificates[0] ?? "");
   const { checkServerIdentity } = serverTls(trust, undefined);
-  const check = (subjectaltname: string) => checkServerIdentity("10.0.0.1", { subjectaltname });
+  const check = (subjectaltname: string) =>
+    checkServerIdentity("10.0.0.1", { subjectaltname, raw });
   expect(check(`URI:${SERVER}, DNS:a.example`)).toBeUndefined();
   expect(check(`DNS:a.example, URI:${SERVER}-2`)).toBeInstanceOf(Error);
   expect(check("DNS:a.example, IP Address:10.0.0.1")).toBeInstanceOf(Error);
-  expect(checkServerIdentity("10.0.0.1", {})).toBeInstanceOf(Error);
+  expect(checkServerIdentity("10.0.0.1", { raw })).toBeInstanceOf(Error);
 });
 
 test("a SAN with a forged second entry or two URIs gives no identity", () => {

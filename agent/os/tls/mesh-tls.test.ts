@@ -22,7 +22,7 @@ import type {
   Stream,
   StreamHandler,
 } from "../../base/net/net.ts";
-import { writeAnchor } from "../../io/trust-anchor.ts";
+import { rootOf, writeAnchor } from "../../io/trust-anchor.ts";
 import { publicEndorsementKey } from "../../pki/leaf-der.ts";
 import { createStatementKey } from "../../pki/signed-statement.ts";
 import { createIntermediate, createRoot } from "../../pki/x509.ts";
@@ -81,9 +81,13 @@ const echo = (stream: Stream): void => {
 };
 
 /** Serves identity B under NAME. */
-function serve(onStream: (stream: Stream) => void = echo, key = b, anchor = root.pem): Server {
+function serve(
+  onStream: (stream: Stream) => void = echo,
+  key = b,
+  trustBundle = [root.pem],
+): Server {
   const mesh = new MeshTls(loop, MESH_ALPNS);
-  mesh.setKeys({ identities: [key], trustBundle: [anchor] });
+  mesh.setKeys({ identities: [key], trustBundle });
   const refused: MeshRefusal[] = [];
   const peers: Server["peers"][number][] = [];
   const accepted: Stream[] = [];
@@ -303,7 +307,8 @@ describe("under a root that other CAs share", () => {
     ];
     const anchor = writeAnchor(shared.certificatePem, publicEndorsementKey(endorsementKeyPem));
     const key = { ...(await issueBy(ca, own)), identity: B };
-    return { server: serve(echo, key, anchor), ca, other, anchor };
+    const roots = [anchor];
+    return { server: serve(echo, key, roots), ca, other, anchor, key, roots };
   }
 
   test("another CA's workloads and the mesh's own hosts are accepted", async () => {
@@ -331,6 +336,22 @@ describe("under a root that other CAs share", () => {
       expect(dialled.reason).toEqual({ is: "connect_failed", code: reason });
       server.stop();
     });
+
+  test("a resumed session gets the same checks", async () => {
+    const { server, ca, anchor, key, roots } = await serveShared();
+    const mesh = new MeshTls(loop, MESH_ALPNS);
+    const identities = [await issueBy(ca, HOST, { endorsementKeyPem }), await issueBy(ca, A)];
+    mesh.setKeys({ identities, trustBundle: [anchor] });
+    for (const as of [HOST, HOST, A, A]) await dialBy(mesh, server.port, { as });
+    expect(server.resumed).toBe(isBun ? 2 : 0); // Deno's client resumes no session
+    // Both change in place, because setKeys() would end the sessions.
+    roots[0] = rootOf(anchor);
+    await dialBy(mesh, server.port, { as: HOST });
+    key.identity = "spiffe://other.mesh/ns/default/sa/b";
+    await dialBy(mesh, server.port, { as: A });
+    expect(server.refused).toEqual(["not_endorsed", "wrong_trust_domain"]);
+    server.stop();
+  });
 
   test("a DNS name that looks like a SPIFFE ID is no identity", async () => {
     const forged = await testLeaf(root, [`a.example, URI:${A}`]);

@@ -8,6 +8,7 @@ import type { SelfResponse } from "../../../agent/api/session/session.ts";
 import { joinKeyText } from "../../../agent/api/session/trust.ts";
 import { BACKDATE_MS } from "../../../agent/base/clock.ts";
 import type { IssuedIdentity } from "../../../agent/control/identity/identity-files.ts";
+import { rootOf } from "../../../agent/io/trust-anchor.ts";
 import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
 import { fetchUnverifiedRoots, findSuccessor } from "../../../agent/pki/root-succession.ts";
 import { openSigningKey, signText } from "../../../agent/pki/signature.ts";
@@ -63,6 +64,7 @@ async function forge(host: string, notAfterMs = Date.now() + 600_000) {
   ];
   const leaf = await issueCertificate(ca, {
     ...csr.value,
+    endorsementKeyPem: new CaFiles(mesh.stateDir).readEndorsementKey(),
     serial,
     nowMs,
     lifetimeMs: notAfterMs - nowMs,
@@ -225,7 +227,7 @@ test("a server that adopts the new CA a year later renews its intermediate first
 
 test("a paused rotation waits for --resume, and an admin's token cannot steer it", async () => {
   const root = `${(await rotate("--pause")).out}\n`;
-  expect(mesh.registry.trustBundle[1]).toBe(root);
+  expect(mesh.registry.trustBundle.map(rootOf)[1]).toBe(root);
   const operator = mesh.read("server/operator-token").trim();
   expect(
     (await apiRequest(mesh.registry, "POST", ROTATION_PATH, { action: "abort" }, { operator }))
@@ -234,7 +236,7 @@ test("a paused rotation waits for --resume, and an admin's token cannot steer it
   await mesh.start();
   await until("paused");
   expect(await rotate("--resume")).toMatchObject(OK);
-  expect(mesh.registry.trustBundle).toEqual([root]);
+  expect(mesh.registry.trustBundle.map(rootOf)).toEqual([root]);
 });
 
 test("an offline root key stays offline, and a signed CSR becomes the new CA", async () => {

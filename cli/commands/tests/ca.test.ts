@@ -62,7 +62,7 @@ test.each(["RSA", "P-256", "P-384"] as const)("an imported %s intermediate signs
   expect((await ca("import", cacerts)).out).toStartWith("unchanged");
   const issuer = await open();
   const [, ...chain] = (await issueVerified(issuer)).certificates;
-  expect([...chain, ...issuer.trustBundle].join("")).toBe(read(cacerts, "cert-chain.pem"));
+  expect([...chain, issuer.rootPem].join("")).toBe(read(cacerts, "cert-chain.pem"));
 });
 
 test("a root without a key usage, as `openssl req -x509` creates it, is imported", async () => {

@@ -5,6 +5,8 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { GraphView } from "../../../agent/api/session/edges.ts";
+import { rootOf } from "../../../agent/io/trust-anchor.ts";
+import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
 import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
 import { ReportingMesh, sample } from "../../../test/support/server/reporting-mesh.ts";
 
@@ -145,12 +147,13 @@ test("an edge with only denied requests has no success rate, and comes with an e
 });
 
 test("dashboard prints the URL and CA hash, and the token only with --token", async () => {
-  const { url, caSha256, trustBundle } = mesh.registry;
+  const { url, trustBundle } = mesh.registry;
+  const root = rootOf(trustBundle[0] ?? "");
   const printed = await meshctl("dashboard");
   expect(printed).toMatchObject({ exitCode: 0 });
   expect(printed.out).toContain(`${url}/`);
-  expect(printed.out).toContain(caSha256);
+  expect(printed.out).toContain(`root SHA-256  ${sha256OfCertificate(root)}`);
   expect(printed.out).not.toContain(mesh.operatorToken);
   expect((await meshctl("dashboard", "--token")).out).toBe(mesh.operatorToken);
-  expect((await meshctl("dashboard", "--ca")).out).toBe((trustBundle[0] ?? "").trimEnd());
+  expect((await meshctl("dashboard", "--ca")).out).toBe(root.trimEnd());
 });

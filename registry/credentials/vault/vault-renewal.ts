@@ -59,7 +59,11 @@ export class VaultRenewal implements VaultStatus {
     const ca = await this.#client.withLogin((request) =>
       this.#request(request, root?.certificatePem),
     );
-    await files.replace({ ...ca, root: root ?? ca.root });
+    await files.replace({
+      ...ca,
+      root: root ?? ca.root,
+      endorsementKeyPem: files.openEndorsementKey(),
+    });
   }
 
   start(issuer: Issuer): void {

@@ -4,6 +4,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
+import { rootOf } from "../../../agent/io/trust-anchor.ts";
 import { endsAtRoot } from "../../../agent/pki/trust-bundle.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { opensslCa } from "../../support/security/openssl-ca.ts";
@@ -121,7 +122,8 @@ async function underLoad(change: () => Promise<unknown>): Promise<void> {
 
 const read = (state: string, path: string) =>
   readFileSync(`${mesh.stateOf(state)}/${path}`, "utf8");
-const rootsOf = (host: string): string[] => JSON.parse(read(`agent-${host}`, "trust.json")).roots;
+const rootsOf = (host: string): string[] =>
+  JSON.parse(read(`agent-${host}`, "trust.json")).roots.map(rootOf);
 const rotate = (...words: string[]) =>
   mesh.hosts.run(
     "c",
