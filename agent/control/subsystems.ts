@@ -47,7 +47,7 @@ export interface Components {
 export function subsystemsOf(components: Components): Subsystem[] {
   const { pool, upgrade, systemd, notifier, threads, control, names, issuerKeys } = components;
   const { files, metrics, logs, adminListeners, memoryTrimmer } = components;
-  const { redirect, portConflicts, containers, taskNetworks, probes } = components.host;
+  const { redirect, portConflicts, containers, taskNetworks, probes, selectors } = components.host;
   const { older, own } = upgrade.generations;
   return [
     {
@@ -82,6 +82,9 @@ export function subsystemsOf(components: Components): Subsystem[] {
       },
     },
     {
+      apply: (snapshot) => {
+        if (upgrade.isReplaced) void selectors.follow(snapshot);
+      },
       pause: () => redirect.pause(),
       resume: () => redirect.resume(),
       handOver: () => redirect.handOver(),

@@ -29,6 +29,7 @@ import {
   type Inbound,
   inboundFor,
 } from "./context/arrival.ts";
+import { ClientChanges } from "./context/client-changes.ts";
 import { clusterView, originalView, undeclaredPortView } from "./context/cluster-view.ts";
 import { ContainerCallers } from "./context/container-callers.ts";
 import { entersDirectly, ownEndpointAt, resolveDestination } from "./context/destination.ts";
@@ -72,6 +73,7 @@ export class DataPlane implements ProxyContext {
   readonly apps: ClusterCache;
   readonly headView: HeadView;
   readonly containers: ContainerCallers;
+  readonly clientChanges: ClientChanges;
   readonly localCallers = new LocalCallers();
   readonly policyLog: PolicyLog;
   readonly calls: CallRecorder;
@@ -96,6 +98,7 @@ export class DataPlane implements ProxyContext {
     this.apps = new ClusterCache(this.context, APP_POOLS_MAX);
     this.headView = this.context.headView;
     this.containers = new ContainerCallers(deps.wheel);
+    this.clientChanges = new ClientChanges(this);
     this.policyLog = new PolicyLog(deps);
     this.calls = new CallRecorder(deps.clock);
     this.#filterChains = new FilterChains(this, filters);
@@ -185,19 +188,22 @@ export class DataPlane implements ProxyContext {
     stream: Stream,
     original: OriginalDestination | undefined,
     workload: number | undefined,
+    is: "tcp" | "container" = "tcp",
   ): void {
     if (original === undefined || this.isListener(original.port)) {
       this.#rejectDirectConnection(stream, original);
       return;
     }
     const { view: now, context, deps } = this;
+    const from = { address: stream.peerAddress, port: stream.peerPort };
+    if (now !== undefined)
+      this.clientChanges.track(stream, now.client(workload), { from, to: original, is });
     if (now !== undefined && entersDirectly(now.client(workload), original)) {
       const caller = now.client(workload).identity;
       this.#acceptInbound(stream, { is: "plain", ...original, isOwn: true, caller });
       return;
     }
-    const userOf = () =>
-      deps.userOf({ address: stream.peerAddress, port: stream.peerPort }, original);
+    const userOf = () => deps.ownerOf(from, original)?.uid;
     const caller = now && callerOfProgram(context.shares, now.client(workload), userOf);
     const view = this.#admit(stream, original, caller);
     if (view === undefined) return;
@@ -264,15 +270,15 @@ export class DataPlane implements ProxyContext {
   #acceptContainer(stream: Stream, original: OriginalDestination | undefined): void {
     const { view } = this;
     const workload = view && this.containers.workloadOf(view, stream.peerAddress);
-    if (original === undefined || view?.ownPortAt(original) === undefined)
-      this.acceptOutbound(stream, original, workload);
+    if (original === undefined || view?.ownPortAt(original) === undefined) {
+      this.acceptOutbound(stream, original, workload, "container");
+      return;
+    }
+    const client = view.client(workload);
+    const from = { address: stream.peerAddress, port: stream.peerPort };
+    this.clientChanges.track(stream, client, { from, to: original, is: "container" });
     // The app must see the container's address, so the agent does not connect to itself.
-    else
-      this.#acceptInbound(stream, {
-        is: "plain",
-        ...original,
-        caller: view.client(workload).identity,
-      });
+    this.#acceptInbound(stream, { is: "plain", ...original, caller: client.identity });
   }
 
   /** Port 15008: accepts an mTLS connection. stream.mesh is set and the peer is authenticated. */

@@ -66,6 +66,8 @@ export interface RedirectReconcilerDeps {
   readonly log: Log;
   /** Called after a repair. DNS queries may have bypassed the agent until now. */
   onRepaired?(): void;
+  /** Called once new connections follow this snapshot's selectors. */
+  onApplied?(snapshot: Snapshot): void;
 }
 
 export class RedirectReconciler {
@@ -224,6 +226,7 @@ export class RedirectReconciler {
     this.#snapshot = snapshot;
     const result = await this.#apply(snapshot, isRepair ? undefined : this.#applied);
     this.hasFailed = !result.ok;
+    if (result.ok) this.#deps.onApplied?.(snapshot);
     this.problem = result.ok ? result.value : result.error;
     if (result.ok && !this.isRemoved && !this.isWithheld)
       await this.#old.update(snapshot, isRepair);

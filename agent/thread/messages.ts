@@ -105,6 +105,10 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
         return;
       case "containers":
         plane.containers.update(message.names);
+        plane.clientChanges.check();
+        return;
+      case "selectors":
+        plane.clientChanges.update(message.selectors);
         return;
       case "host_names":
         Object.assign(config, message.names);

@@ -192,7 +192,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         requestKeys: (url) => send({ type: "keys_wanted", url }),
       },
       isLocalAddress: (address) => isLocalAddress(loop, address),
-      userOf: (from, to) => ownerOf(loop, from, to),
+      ownerOf: (from, to, isUdp) => ownerOf(loop, from, to, isUdp),
       useName: (name) => send({ type: "name_used", name }),
       challengeResponse: (token) => readChallenge(config.challengeDir, token),
       shedElsewhere: () => send({ type: "shed" }),

@@ -52,6 +52,14 @@ function underDeno(runtime: string): void {
     expect(suite("security/own-ca", "carries HTTP|server restarts")).toBe(2);
   });
 
+  test("agents and the server reject the identities that another CA may not issue", () => {
+    expect(suite("security/shared-root")).toBe(5);
+  });
+
+  test("open connections follow a corrected uid", () => {
+    expect(suite("security/selector-changes", "a corrected uid")).toBe(1);
+  });
+
   test("a root rotation fails no request, and hosts recover from a compromised root", () => {
     expect(suite("security/root-rotation", "operator's CA|--compromised")).toBe(2);
   });

@@ -196,6 +196,15 @@ export interface MeshPeer {
   readonly tls?: TlsParameters | undefined;
 }
 
+/** The creator of a local socket (sock_diag(7)). */
+export interface SocketOwner {
+  readonly uid: number;
+  /** The inode of its cgroup v2. Absent before Linux 5.8. */
+  readonly cgroupId?: number | undefined;
+  /** Its `net_cls.classid`. */
+  readonly classId?: number | undefined;
+}
+
 /** Why a mesh connection was refused; also the label of ironmesh_mesh_refused_total. */
 export type MeshRefusal =
   | "untrusted_issuer"

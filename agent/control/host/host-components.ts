@@ -11,6 +11,7 @@ import { readHostResolvers } from "../../os/host/host-resolvers.ts";
 import { ownersOfHost } from "../../os/host/host-users.ts";
 import { NetworkNamespaces } from "../../os/host/network-namespaces.ts";
 import { hostRunner } from "../../os/process/exec.ts";
+import type { AppliedSelectors } from "../../policy/lookup/applied-selectors.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { PortConflictWatcher, thisHost } from "../../redirect/port-conflict-watcher.ts";
 import type { HostOwners } from "../../redirect/redirect-input.ts";
@@ -19,6 +20,7 @@ import { ContainerWatch } from "./container-watch.ts";
 import { HostRedirect } from "./host-redirect.ts";
 import { LazyProbes, type ProbesDeps } from "./lazy-probes.ts";
 import { type HostDns, ResolverWatcher } from "./resolver-watcher.ts";
+import { SelectorPublisher } from "./selector-publisher.ts";
 import { TaskNetworks } from "./task-networks.ts";
 
 export interface HostDeps {
@@ -32,6 +34,7 @@ export interface HostDeps {
   readonly isSupervised: boolean;
   readonly threads: {
     setSnapshot(snapshot: Snapshot): void;
+    publishSelectors(selectors: AppliedSelectors): void;
     readonly publishContainers: ConstructorParameters<typeof TaskNetworks>[0]["publish"];
   };
   /** Of this process and of all old processes. */
@@ -45,6 +48,7 @@ export interface HostDeps {
 export interface HostComponents {
   readonly resolvers: ResolverWatcher;
   readonly owners: HostOwners;
+  readonly selectors: SelectorPublisher;
   readonly redirect: HostRedirect;
   readonly portConflicts: PortConflictWatcher;
   readonly containers: ContainerWatch;
@@ -75,6 +79,10 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     cgroupOfContainer: (name) => cgroups.of(name),
     publish: (names) => threads.publishContainers(names),
   });
+  const selectors = new SelectorPublisher({
+    owners,
+    publish: (applied) => threads.publishSelectors(applied),
+  });
   const redirect: HostRedirect = new HostRedirect(
     options,
     { hasIpv6, resolvers: resolvers.names.captured, isSupervised: deps.isSupervised },
@@ -82,6 +90,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
       ...common,
       files: deps.files,
       redirectedCalls: deps.redirectedCalls,
+      onApplied: (snapshot) => selectors.update(snapshot),
       owners: {
         ...owners,
         isBridged: (workload) => taskNetworks.bridged.includes(workload),
@@ -119,6 +128,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
   return {
     resolvers,
     owners,
+    selectors,
     redirect,
     portConflicts,
     containers,

@@ -62,7 +62,10 @@ export class HostRedirect {
   constructor(
     options: AgentOptions,
     { isSupervised, ...facts }: HostRedirectFacts,
-    deps: Pick<RedirectReconcilerDeps, "timers" | "log" | "files" | "redirectedCalls" | "owners">,
+    deps: Pick<
+      RedirectReconcilerDeps,
+      "timers" | "log" | "files" | "redirectedCalls" | "owners" | "onApplied"
+    >,
   ) {
     const { redirect, mode, excludeUids, excludeCidrs, excludePorts } = options;
     this.#options = options;

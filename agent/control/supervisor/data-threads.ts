@@ -16,6 +16,7 @@ import { threadActivity, threadTimeMs } from "../../os/sys/thread-time.ts";
 import { threadOf } from "../../os/tcp/listener-names.ts";
 import type { RedirectedCall, ReportedCalls } from "../../os/tcp/original-destinations.ts";
 import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
+import type { AppliedSelectors } from "../../policy/lookup/applied-selectors.ts";
 import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
 import type { ResolvedHost } from "../../policy/resolved-hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
@@ -63,6 +64,7 @@ export class DataThreads {
   #revoked: Extract<ToThread, { type: "revoked" }> | undefined;
   #whenRevoked: PromiseWithResolvers<void> | undefined;
   #snapshot: Snapshot | undefined;
+  #selectors: AppliedSelectors | undefined;
   #containers: ContainerNames | undefined;
   #unstoredFiles: readonly FileContent[] = [];
   #heartbeats: HeartbeatPlan | undefined;
@@ -177,6 +179,8 @@ export class DataThreads {
     if (this.#unstoredFiles.length > 0)
       handle.send({ type: "unstored_files", files: this.#unstoredFiles });
     if (this.#snapshot !== undefined) thread.feed.offer(this.#snapshot);
+    if (this.#selectors !== undefined)
+      handle.send({ type: "selectors", selectors: this.#selectors });
     if (this.#containers !== undefined)
       handle.send({ type: "containers", names: this.#containers });
     const { results, wanted } = this.#deps.names;
@@ -426,6 +430,10 @@ export class DataThreads {
   }
   publishIssuerKeys(keys: readonly JwksUpdate[]): void {
     for (const thread of this.#threads) thread.handle.send({ type: "issuer_keys", keys });
+  }
+  publishSelectors(selectors: AppliedSelectors): void {
+    this.#selectors = selectors;
+    for (const thread of this.#threads) thread.handle.send({ type: "selectors", selectors });
   }
   publishContainers(names: ContainerNames): void {
     this.#containers = names;

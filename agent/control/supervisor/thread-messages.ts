@@ -22,6 +22,7 @@ import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
 import type { HeartbeatPorts } from "../../os/udp/heartbeat-sockets.ts";
 import type { PreparedModule } from "../../plugin/sandbox/module.ts";
 import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
+import type { AppliedSelectors } from "../../policy/lookup/applied-selectors.ts";
 import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
 import type { SnapshotPiece } from "../../policy/lookup/snapshot-chunks.ts";
 import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
@@ -219,6 +220,7 @@ export type ToThread =
   | { readonly type: "issuer_keys"; readonly keys: readonly JwksUpdate[] }
   /** Gateway secrets that are not on disk yet. */
   | { readonly type: "unstored_files"; readonly files: readonly FileContent[] }
+  | { readonly type: "selectors"; readonly selectors: AppliedSelectors }
   | { readonly type: "containers"; readonly names: ContainerNames }
   | ConntrackEntryLost
   /** The reply is `call_known`. */

@@ -40,7 +40,7 @@ export function cgroupMounts(): CgroupMounts {
   };
 }
 
-function inodeOf(directory: string): number | undefined {
+export function inodeOf(directory: string): number | undefined {
   try {
     const found = statSync(directory);
     return found.isDirectory() ? found.ino : undefined;

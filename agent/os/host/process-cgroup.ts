@@ -1,6 +1,7 @@
 // Finds the cgroup of a process in the cgroup file system, because ProtectProc= hides /proc/PID/cgroup.
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
+import { inodeOf } from "./cgroup.ts";
 
 const DIRECTORIES_MAX = 4_096;
 
@@ -15,6 +16,16 @@ export function findCgroup(root: string, pid: number): string | undefined {
     if (++visited === DIRECTORIES_MAX) break;
   }
   return undefined;
+}
+
+/** The inodes of a cgroup and its descendants. Undefined if it is unreadable or beyond the bound. */
+export function cgroupIdsBelow(directory: string): ReadonlySet<number> | undefined {
+  const ids = new Set<number>();
+  for (const path of walk(directory, "")) {
+    const inode = inodeOf(join(directory, path));
+    if (inode !== undefined && ids.add(inode).size === DIRECTORIES_MAX) return undefined;
+  }
+  return ids.size === 0 ? undefined : ids;
 }
 
 export function isInCgroup(directory: string, pid: number): boolean {

@@ -23,7 +23,7 @@ for (const address of ["127.0.0.1", "::1"]) {
     const client = connect(port, address);
     const own = await first;
     const from = { address, port: own.remotePort ?? 0 };
-    expect(ownerOf(loop, from, to)).toBe(process.getuid?.() ?? -1);
+    expect(ownerOf(loop, from, to)?.uid).toBe(process.getuid?.() ?? -1);
     await new Promise<void>((resolve) => client.once("close", () => resolve()).destroy());
     expect(ownerOf(loop, from, to)).toBeUndefined();
 
@@ -32,7 +32,7 @@ for (const address of ["127.0.0.1", "::1"]) {
       const args = ["-e", DIAL, `${port}`, address];
       const child = spawn("node", args, { uid: OTHER_UID, stdio: "ignore" });
       const theirs = await second;
-      expect(ownerOf(loop, { address, port: theirs.remotePort ?? 0 }, to)).toBe(OTHER_UID);
+      expect(ownerOf(loop, { address, port: theirs.remotePort ?? 0 }, to)?.uid).toBe(OTHER_UID);
       theirs.destroy();
       child.kill();
     }

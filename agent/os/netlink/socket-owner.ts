@@ -1,7 +1,7 @@
-// Looks up the owner and bound address of a local socket (sock_diag(7)). Use the owner only for
-// fair sharing, never for identity: a client that has already closed its socket has no owner.
+// Looks up the owner and bound address of a local socket (sock_diag(7)). Never grant an identity
+// by the owner: a client that has already closed its socket has no owner.
 // Identity comes from the listener that the redirect chose.
-import type { OriginalDestination } from "../../base/net/net.ts";
+import type { OriginalDestination, SocketOwner } from "../../base/net/net.ts";
 import { writeSockaddr } from "../loop/address.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
 import { AF_INET, AF_INET6 } from "../sys/libc.ts";
@@ -29,6 +29,10 @@ const UID_AT = NLMSG_HEADER_BYTES + 64;
 const INODE_AT = NLMSG_HEADER_BYTES + 68;
 
 const LISTEN = 10;
+const INET_DIAG_CLASS_ID = 17;
+const INET_DIAG_CGROUP_ID = 21;
+/** The bit of INET_DIAG_TCLASS in idiag_ext, which also requests the class id. */
+const WITH_CLASS_ID = 1 << 5;
 
 const REQUEST_AT = ARGUMENTS_AT + 1_024;
 const SOCKADDR_AT = ARGUMENTS_AT + 1_152;
@@ -36,19 +40,39 @@ const RESPONSE_AT = ARGUMENTS_AT + 2_048;
 const RESPONSE_BYTES = 1_024;
 
 /**
- * Returns the uid of the client socket of a connection from `from` to `to`. Undefined if the socket
+ * Returns the owner of the client socket of a connection from `from` to `to`. Undefined if the socket
  * is gone, or the redirect changed its port. Costs four system calls.
  */
 export function ownerOf(
   loop: Loop,
   from: OriginalDestination,
   to: OriginalDestination,
-): number | undefined {
-  if (!query(loop, IPPROTO_TCP, from, to)) return undefined;
+  isUdp = false,
+): SocketOwner | undefined {
+  // For UDP, the kernel finds the socket that would receive a datagram.
+  const isFound = isUdp ? query(loop, IPPROTO_UDP, to, from) : isConnected(loop, from, to);
+  if (!isFound) return undefined;
   const { words } = loop.arena;
   // A socket without an inode is closed and reports uid 0.
   if (words[(RESPONSE_AT + INODE_AT) >> 2] === 0) return undefined;
-  return (words[(RESPONSE_AT + UID_AT) >> 2] as number) >>> 0;
+  return {
+    uid: (words[(RESPONSE_AT + UID_AT) >> 2] as number) >>> 0,
+    cgroupId: attributeOf(loop, INET_DIAG_CGROUP_ID),
+    classId: attributeOf(loop, INET_DIAG_CLASS_ID),
+  };
+}
+
+/** Reads an unsigned attribute of 32 or 64 bits from the last response. */
+function attributeOf({ arena: { words } }: Loop, type: number): number | undefined {
+  const wordAt = (at: number): number => (words[(RESPONSE_AT + at) >> 2] as number) >>> 0;
+  const end = Math.min(wordAt(0), RESPONSE_BYTES);
+  for (let at = INODE_AT + 4; at + 8 <= end; ) {
+    const length = wordAt(at) & 0xffff;
+    if (wordAt(at) >>> 16 === type)
+      return wordAt(at + 4) + (length === 12 ? wordAt(at + 8) * 2 ** 32 : 0);
+    at += Math.max(4, (length + 3) & ~3);
+  }
+  return undefined;
 }
 
 /**
@@ -111,6 +135,7 @@ function writeRequest(
   writeHeader(bytes, REQUEST_AT, REQUEST_BYTES, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST);
   bytes[REQUEST_AT + NLMSG_HEADER_BYTES] = from.address.includes(":") ? AF_INET6 : AF_INET;
   bytes[REQUEST_AT + NLMSG_HEADER_BYTES + 1] = protocol;
+  bytes[REQUEST_AT + NLMSG_HEADER_BYTES + 2] = WITH_CLASS_ID;
   words[word + 5] = -1; // any state
   writeEnd(loop, from, SOCKID_AT, SOCKID_AT + 4);
   writeEnd(loop, to, SOCKID_AT + 2, SOCKID_AT + 20);

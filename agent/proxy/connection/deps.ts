@@ -2,7 +2,7 @@
 // logs and metrics.
 import type { Clock, Random } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
-import type { Network, OriginalDestination } from "../../base/net/net.ts";
+import type { Network, OriginalDestination, SocketOwner } from "../../base/net/net.ts";
 import type { Slots } from "../../base/slots.ts";
 import type { TimerWheel } from "../../base/timer-wheel.ts";
 import type { AccessLog } from "../../observe/logs/access-log.ts";
@@ -42,10 +42,14 @@ export interface DataPlaneDeps {
   /** True if the address currently belongs to this host, regardless of the snapshot. */
   isLocalAddress(address: string): boolean;
   /**
-   * Returns the uid behind a local program's connection, if the kernel still has it. Use it for
-   * fair sharing only, never for authentication.
+   * Returns the owner of a local program's connection, if the kernel still has it. Never use it
+   * for authentication.
    */
-  userOf(from: OriginalDestination, to: OriginalDestination): number | undefined;
+  ownerOf(
+    from: OriginalDestination,
+    to: OriginalDestination,
+    isUdp?: boolean,
+  ): SocketOwner | undefined;
   /**
    * Reports that an endpoint with this host name is being dialled. A call of onNamesResolved()
    * follows, now or later.

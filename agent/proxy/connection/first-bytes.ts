@@ -5,7 +5,7 @@ import { type CloseReason, EDIT_HEADROOM, type Stream } from "../../base/net/net
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { ByteBuffer } from "../buffers/byte-buffer.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
-import type { OpenConnection } from "./open-connections.ts";
+import type { ChangeOf, OpenConnection } from "./open-connections.ts";
 import { noteServerFirst, type OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
@@ -94,6 +94,9 @@ export abstract class FirstBytes extends ErrorBoundary implements OpenConnection
   }
 
   drain(): void {}
+  onClientsChanged(changeOf: ChangeOf): void {
+    if (changeOf(this.stream) === "edited") this.cut();
+  }
   onSnapshotChanged(): void {}
   endIdle(): number {
     return Number.POSITIVE_INFINITY;

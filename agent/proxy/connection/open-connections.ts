@@ -20,6 +20,15 @@ export interface MovableConnection {
   markKept(): void;
 }
 
+/**
+ * Why a local client's next connection would belong to another workload. `edited`: a changed selector
+ * or account gives it another identity, so this connection must end. `moved`: any other cause, such
+ * as a new Workload, which must cost no traffic.
+ */
+export type ClientChange = "edited" | "moved";
+/** Takes the client's stream or flow. Undefined: nothing has changed, or the client is not local. */
+export type ChangeOf = (key: object) => ClientChange | undefined;
+
 /** The data plane's view of an open downstream connection. */
 export interface OpenConnection {
   /** Index in OpenConnections, or -1 if not registered. */
@@ -45,6 +54,8 @@ export interface OpenConnection {
    * Called after a snapshot change. Closes the connection if the new snapshot does not allow it.
    */
   onSnapshotChanged(): void;
+  /** Called after a change of the process selectors, and again while an `edited` connection is open. */
+  onClientsChanged?(changeOf: ChangeOf): void;
   /** Renews the entry of an inbound TCP connection in the call record. Never closes it. */
   recordOpen?(): void;
   /**

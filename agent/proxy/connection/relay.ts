@@ -12,7 +12,7 @@ import {
 import type { MovedRelay, MovedSide } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { dueAfter } from "./config.ts";
-import type { MovableConnection, OpenConnection } from "./open-connections.ts";
+import type { ChangeOf, MovableConnection, OpenConnection } from "./open-connections.ts";
 import { RelaySide, type SideEvents } from "./relay-side.ts";
 import type { OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
@@ -363,6 +363,10 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   }
 
   drain(): void {} // an opaque connection has no safe point to close at; the drain timeout resets it
+
+  onClientsChanged(changeOf: ChangeOf): void {
+    if (this.#down.stream && changeOf(this.#down.stream) === "edited") this.cut();
+  }
 
   onSnapshotChanged(): void {
     if (this.#hooks.reauthorize?.() === false) this.cut();

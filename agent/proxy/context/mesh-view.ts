@@ -296,6 +296,8 @@ export class ClientView {
   readonly party: Party;
   readonly telemetry: Telemetry | undefined;
   readonly outboundPort: number | undefined;
+  /** `NAMESPACE/NAME`. Undefined: no workload. */
+  readonly workloadName: string | undefined;
   /** The name of its processes in logs. */
   readonly name: string;
   readonly #clusterCache: ClusterCache;
@@ -323,7 +325,8 @@ export class ClientView {
     this.telemetry = (local ?? mesh.snapshot.host).telemetry;
     this.identity = local?.identity ?? mesh.snapshot.host.identity;
     this.outboundPort = local?.outboundPort;
-    this.name = local === undefined ? NO_WORKLOAD : `workload ${local.namespace}/${local.name}`;
+    this.workloadName = local && `${local.namespace}/${local.name}`;
+    this.name = local === undefined ? NO_WORKLOAD : `workload ${this.workloadName}`;
     this.party =
       local === undefined
         ? { ...UNKNOWN_PARTY, principal: this.identity }

@@ -12,6 +12,7 @@ import type { HttpContext } from "../http/http-context.ts";
 import type { HeadView } from "../http/request/head-view.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import type { Inbound } from "./arrival.ts";
+import type { ClientChanges } from "./client-changes.ts";
 import type { ContainerCallers } from "./container-callers.ts";
 import type { FilterChain, OutboundRequest } from "./http-filter.ts";
 import type { LocalCallers } from "./local-callers.ts";
@@ -86,6 +87,7 @@ export interface ProxyContext {
   /** The current request head, as policies see it. */
   readonly headView: HeadView;
   readonly containers: ContainerCallers;
+  readonly clientChanges: ClientChanges;
   readonly localCallers: LocalCallers;
   readonly policyLog: PolicyLog;
   readonly calls: CallRecorder;

@@ -1,7 +1,7 @@
 // Restores a relay that comes from another process or thread. It is authorized again under the
 // current snapshot before any byte moves.
 
-import { IGNORE, type Stream } from "../../base/net/net.ts";
+import { IGNORE, type OriginalDestination, type Stream } from "../../base/net/net.ts";
 import type { MovedRelay } from "../../base/net/relay-state.ts";
 import type { Caller } from "../../policy/request-view.ts";
 import type { Share } from "../connection/caller-shares.ts";
@@ -13,7 +13,7 @@ import {
   inboundOf,
   restoreGatewayListener,
 } from "../context/gateway-listener.ts";
-import type { MeshView } from "../context/mesh-view.ts";
+import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 import { InboundFilters } from "../filters/inbound-filters.ts";
 import { isAllowedAt } from "../gateway/tcp.ts";
@@ -50,6 +50,7 @@ export function restoreRelay(
   const facts = restored.moved.facts as Facts;
   if (view === undefined) return "denied";
   if (!context.claimCapacity(shareOf(proxy, view, facts, restored.down))) return "overflow";
+  trackClient(proxy, view, facts, restored.down);
   const failure = restoreBy(proxy, view, facts, restored);
   context.dropClaim();
   return failure;
@@ -104,6 +105,30 @@ function shareOf(
 function localClientOf(facts: Facts): OutboundTcpFacts["client"] | undefined {
   if (facts.is === "tunnel") return facts.role.outbound?.client;
   return facts.is === "outbound" && facts.gateway === undefined ? facts.client : undefined;
+}
+
+function trackClient(
+  { clientChanges }: ProxyContext,
+  view: MeshView,
+  facts: Facts,
+  down: Stream,
+): void {
+  const from = { address: down.peerAddress, port: down.peerPort };
+  const track = (client: ClientView, to: OriginalDestination): void =>
+    clientChanges.track(down, client, {
+      from,
+      to,
+      is: view.isOwnAddress(from.address) ? "tcp" : "container",
+    });
+  const role = facts.is === "tunnel" ? (facts.role.outbound ?? facts.role.inbound) : facts;
+  if (role === undefined) return;
+  if ("client" in role) {
+    if (localClientOf(facts) !== undefined) track(view.clientOf(role.client), role.original);
+  } else if (role.arrival.is === "plain" && role.arrival.caller !== undefined) {
+    const { caller } = role.arrival;
+    const at = view.snapshot.workloads.findIndex(({ identity }) => identity === caller);
+    track(view.client(at < 0 ? undefined : at), role.arrival);
+  }
 }
 
 function restoreBy(

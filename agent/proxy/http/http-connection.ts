@@ -17,7 +17,7 @@ import { ByteBuffer } from "../buffers/byte-buffer.ts";
 import { ErrorBoundary } from "../connection/error-boundary.ts";
 import { LateReset } from "../connection/late-reset.ts";
 import { Lingering } from "../connection/lingering.ts";
-import type { OpenConnection } from "../connection/open-connections.ts";
+import type { ChangeOf, ClientChange, OpenConnection } from "../connection/open-connections.ts";
 import type { PreambleBytes, UpstreamPreamble } from "../connection/upstream-preamble.ts";
 import { FAILURES, type Failure, parseFailure } from "../upstream/failure.ts";
 import type { HttpUpstream } from "../upstream/http-upstream.ts";
@@ -53,6 +53,7 @@ export class HttpConnection
   #isTaking = false;
   #isPaused = false;
   #hasEnded = false;
+  #clientChange: ClientChange | undefined;
   #requests = 0;
   #activeMs: number;
 
@@ -359,6 +360,7 @@ export class HttpConnection
 
   /** True if the client should reconnect, because a new connection would be served differently. */
   get #isObsolete(): boolean {
+    if (this.#clientChange !== undefined) return true;
     return this.#handler.isObsolete === true || this.#stream.peerExpiry?.isExpiring === true;
   }
 
@@ -394,7 +396,12 @@ export class HttpConnection
     this.#state = "head";
     this.#giveExchangeBack();
     // A response that began before a change has not announced the close.
-    if (this.context.endsIdle || this.#handler.isUnusable === true) this.drain(false);
+    if (
+      this.context.endsIdle ||
+      this.#handler.isUnusable === true ||
+      this.#clientChange === "edited"
+    )
+      this.drain(false);
     if (this.#state === "head" && !this.#isTaking) this.#continue();
   }
 
@@ -569,7 +576,8 @@ export class HttpConnection
     const { config, pinnedUpstreams: loggedIn } = this.context;
     const isBetween =
       this.#state === "head" && this.#buffered === undefined && this.#exchange === undefined;
-    if (!isBetween || this.#hasEnded || this.#requests === 0) return false;
+    if (!isBetween || this.#hasEnded || this.#requests === 0 || this.#clientChange !== undefined)
+      return false;
     // The request count and NTLM pinning exist only on this thread.
     if (config.requestsPerConnectionMax > 0 || loggedIn.has(this)) return false;
     if (this.#stream.release?.(mayGo) !== true) return false;
@@ -582,6 +590,11 @@ export class HttpConnection
     this.#handler.refresh();
     if (this.#buffered instanceof PausedRequest) this.#buffered.onSnapshotChanged();
     else if (this.#handler.isUnusable === true) this.drain(true);
+  }
+
+  onClientsChanged(changeOf: ChangeOf): void {
+    this.#clientChange = changeOf(this.#stream);
+    if (this.#clientChange === "edited") this.drain(true);
   }
 
   breakOff(): void {

@@ -10,11 +10,13 @@ import {
   type ServerEvents,
 } from "../../protocol/http2/server-connection.ts";
 import { Lingering } from "../connection/lingering.ts";
-import type { OpenConnection } from "../connection/open-connections.ts";
+import type { ChangeOf, OpenConnection } from "../connection/open-connections.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 import type { RequestHandler } from "./handler.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
+/** Time for a local client to acknowledge a GOAWAY. */
+const GOAWAY_MS = 2_000;
 
 export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   openIndex = -1;
@@ -23,6 +25,8 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   readonly #handler: Pick<RequestHandler, "refresh" | "isObsolete">;
   readonly #context: ThreadContext;
   readonly #deadline: Deadline;
+  readonly #stream: Stream;
+  #editedMs: number | undefined;
   #activeMs: number;
   /** Identifies the head being waited for; see Http2Connection.pendingHead. */
   #awaited = -1;
@@ -39,6 +43,7 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
     make = (events: ServerEvents) => new ServerConnection(context.deps.http2, events, stream),
   ) {
     this.#handler = handler;
+    this.#stream = stream;
     this.#serve = serve;
     this.#context = context;
     this.#deadline = new Deadline(context.deps.wheel, this);
@@ -125,6 +130,17 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
 
   cut(): void {
     this.#connection.cut();
+  }
+
+  onClientsChanged(changeOf: ChangeOf): void {
+    const change = changeOf(this.#stream);
+    if (change === undefined) return;
+    this.#connection.retire();
+    if (change !== "edited") return;
+    // A client that ignores GOAWAY must not keep its former identity.
+    const nowMs = this.#context.nowMs();
+    this.#editedMs ??= nowMs;
+    if (nowMs - this.#editedMs >= GOAWAY_MS) this.refuseNewStreams();
   }
 
   onSnapshotChanged(): void {

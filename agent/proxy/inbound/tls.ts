@@ -36,8 +36,10 @@ export function terminateInboundTls(
     const { serverName } = sni;
     new Handshake(proxy, stream, settings, terminateTls, {
       serverName,
-      onEstablished: (within, certificate) =>
-        serve({ ...arrival, tls: { serverName, certificate } }, within),
+      onEstablished: (within, certificate) => {
+        proxy.clientChanges.continueAs(stream, within);
+        serve({ ...arrival, tls: { serverName, certificate } }, within);
+      },
       refused: (reason) => proxy.refuse(stream, reason, { ...about, serverName }),
     });
   });

@@ -105,7 +105,7 @@ describe.each([
         log: SILENT_LOG,
         tokens: { verify: async () => false, requestKeys: () => {} },
         isLocalAddress: () => false,
-        userOf: () => undefined,
+        ownerOf: () => undefined,
         useName: () => {},
         shedElsewhere: () => {},
         bug: (error) => bugs.push(error),

@@ -281,12 +281,13 @@ export class OutboundFlow implements Flow, SessionUser {
 
   /**
    * Applies a new snapshot. Returns false if the destination is no longer declared, or if its new
-   * cluster is at its limit.
+   * cluster is at its limit. Also false if `workloadPort`, its listener, now has another identity.
    */
-  refresh(): boolean {
+  refresh(workloadPort?: number): boolean {
     const { view } = this.#udp.proxy;
     if (view === undefined) return false;
     this.#client = view.clientOf(this.#client);
+    if (workloadPort !== undefined && workloadPort !== this.#client.outboundPort) return false;
     const { original, gatewayClient, hostAddress } = this.#ends;
     const plan = gatewayClient
       ? gatewayClient.replan(this.#client, this.#cluster)

@@ -76,6 +76,9 @@ export class UdpPlane {
       this.#refuse(reason, what),
     );
     this.#sweepLater();
+    proxy.clientChanges.checkFlows = (changeOf) => {
+      for (const table of this.#flows.values()) table.endIf((flow) => changeOf(flow) === "edited");
+    };
   }
 
   #sweepLater(): void {
@@ -148,6 +151,11 @@ export class UdpPlane {
     const ends = { id: this.#sessions.newFlow(), from, original, caller, hostAddress };
     const flow = new OutboundFlow(this.#udp, this.#sessions, client, plan, ends);
     table.add(datagram.flowKey, flow);
+    this.#proxy.clientChanges.track(flow, client, {
+      from,
+      to: original,
+      is: isContainer ? "container" : "udp",
+    });
     return flow;
   }
 
@@ -285,7 +293,7 @@ export class UdpPlane {
     if (view === undefined) return;
     const ports = new Set(view.snapshot.workloads.map(({ outboundPort }) => outboundPort));
     for (const [listener, table] of this.#flows) {
-      table.endIf((flow) => !flow.refresh());
+      table.endIf((flow) => !flow.refresh(ports.has(listener) ? listener : undefined));
       if (!ports.has(listener) && table.size === 0) this.#flows.delete(listener);
     }
     for (const session of this.#accepted.all())

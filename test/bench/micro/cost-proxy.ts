@@ -137,7 +137,7 @@ export function planeOf(
     log: SILENT_LOG,
     tokens: { verify: async () => true, requestKeys: () => {} },
     isLocalAddress: () => false,
-    userOf: () => undefined,
+    ownerOf: () => undefined,
     useName: () => {},
     shedElsewhere: () => {},
     bug: fail,

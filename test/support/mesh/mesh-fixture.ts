@@ -341,7 +341,10 @@ export class Host {
           requestKeys: (url) => void this.wantedKeys.push(url),
         },
         isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
-        userOf: (from) => options.userOf?.(from),
+        ownerOf: (from) => {
+          const uid = options.userOf?.(from);
+          return uid === undefined ? undefined : { uid };
+        },
         useName: (name) => this.usedNames.push(name),
         shedElsewhere: () => options.shedElsewhere?.(),
         bug: (error) => bugs.push(error),

@@ -88,7 +88,7 @@ export function realPlane(
     log: SILENT_LOG,
     tokens: { verify: async () => false, requestKeys: () => {} },
     isLocalAddress: () => false,
-    userOf: () => undefined,
+    ownerOf: () => undefined,
     useName: () => {},
     shedElsewhere: () => {},
     bug: onBug,

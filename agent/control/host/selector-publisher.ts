@@ -1,0 +1,65 @@
+// Resolves the workloads' process selectors for the data threads, and publishes each change.
+import { join } from "node:path";
+import { cgroupMounts, type Owner } from "../../os/host/cgroup.ts";
+import { cgroupIdsBelow } from "../../os/host/process-cgroup.ts";
+import { slicePath } from "../../os/host/slice.ts";
+import type { LocalWorkload } from "../../policy/local-workload.ts";
+import type { AppliedSelectors, OwnerRule } from "../../policy/lookup/applied-selectors.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import { type HostOwners, ownersInOrder, usersOf } from "../../redirect/redirect-input.ts";
+
+interface SelectorPublisherDeps {
+  readonly owners: HostOwners;
+  publish(selectors: AppliedSelectors): void;
+}
+
+export class SelectorPublisher {
+  readonly #deps: SelectorPublisherDeps;
+  #published = "";
+  #newest: Snapshot | undefined;
+
+  constructor(deps: SelectorPublisherDeps) {
+    this.#deps = deps;
+  }
+
+  /** Call after the redirect has applied this snapshot. */
+  update(snapshot: Snapshot): void {
+    const owners = ownersInOrder(snapshot, this.#deps.owners, process.getuid?.() ?? 0).map(
+      ({ owner, workload }) => ({ owner, workload: nameOf(workload) }),
+    );
+    const definitions = snapshot.workloads.map(
+      (workload) => [nameOf(workload), definitionOf(workload)] as const,
+    );
+    const text = JSON.stringify([owners, definitions]);
+    if (text === this.#published) return;
+    this.#published = text;
+    const { unified } = cgroupMounts();
+    const rules = owners.map(({ owner, workload }) => ({
+      key: JSON.stringify(owner),
+      workload,
+      ...criterionOf(owner, unified),
+    }));
+    this.#deps.publish({ rules, definitions: new Map(definitions) });
+  }
+
+  /** For an old process, whose successor applies the redirect. */
+  async follow(snapshot: Snapshot): Promise<void> {
+    this.#newest = snapshot;
+    await this.#deps.owners.prefetchUsers?.(usersOf(snapshot));
+    this.update(this.#newest);
+  }
+}
+
+const nameOf = ({ namespace, name }: LocalWorkload): string => `${namespace}/${name}`;
+
+/** A task's selector follows its platform, which is no edit. */
+const definitionOf = ({ identity, selector, task }: LocalWorkload): string =>
+  JSON.stringify([identity, task !== undefined || selector.is === "agent" || selector]);
+
+function criterionOf(owner: Owner, root: string | undefined): Omit<OwnerRule, "key" | "workload"> {
+  if (owner.is === "uid") return { uid: owner.uid };
+  if (owner.is === "class") return { classId: owner.classId };
+  if (owner.is === "gid" || root === undefined) return {};
+  const path = owner.is === "slice" ? slicePath(owner.slice) : owner.path;
+  return { cgroupIds: cgroupIdsBelow(join(root, path)) };
+}

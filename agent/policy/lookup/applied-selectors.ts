@@ -1,0 +1,64 @@
+// The process selectors as the redirect applies them. The main thread sends them to the data threads,
+// which find the open connections that a change concerns (ADR 100).
+import type { SocketOwner } from "../../base/net/net.ts";
+
+export interface AppliedSelectors {
+  /** The first match decides. */
+  readonly rules: readonly OwnerRule[];
+  /** By `NAMESPACE/NAME`: a text that changes when an operator edits the selector or the account. */
+  readonly definitions: ReadonlyMap<string, string>;
+}
+
+/** A rule for a gid has no optional field, because the kernel does not report a socket's group. */
+export interface OwnerRule {
+  /** Equal for rules that match the same sockets. */
+  readonly key: string;
+  /** `NAMESPACE/NAME` */
+  readonly workload: string;
+  readonly uid?: number;
+  readonly classId?: number;
+  /** Of a cgroup and its descendants. */
+  readonly cgroupIds?: ReadonlySet<number> | undefined;
+}
+
+/**
+ * Returns the workloads that `rules` may select for a socket: exactly one if enough is known.
+ * Undefined stands for no rule. `known` is the result of matchesImpliedBy().
+ */
+export function possibleWorkloads(
+  rules: readonly OwnerRule[],
+  owner: SocketOwner | undefined,
+  known: ReadonlyMap<string, boolean>,
+): (string | undefined)[] {
+  const possible: string[] = [];
+  for (const rule of rules) {
+    // A list of cgroups lacks the removed and the newest ones, so the kernel's own match comes first.
+    const isMatch =
+      rule.cgroupIds === undefined
+        ? (matches(rule, owner) ?? known.get(rule.key))
+        : (known.get(rule.key) ?? matches(rule, owner));
+    if (isMatch !== false) possible.push(rule.workload);
+    if (isMatch === true) return possible;
+  }
+  return [...possible, undefined];
+}
+
+function matches(rule: OwnerRule, owner: SocketOwner | undefined): boolean | undefined {
+  if (owner === undefined) return undefined;
+  if (rule.uid !== undefined) return rule.uid === owner.uid;
+  if (rule.classId !== undefined && owner.classId !== undefined)
+    return rule.classId === owner.classId;
+  return owner.cgroupId === undefined ? undefined : rule.cgroupIds?.has(owner.cgroupId);
+}
+
+/** By key, whether each rule matched a socket that reached this workload's listener, as far as that shows. */
+export function matchesImpliedBy(
+  rules: readonly OwnerRule[],
+  workload: string | undefined,
+): ReadonlyMap<string, boolean> {
+  if (workload === undefined) return new Map(rules.map(({ key }) => [key, false]));
+  const [first, second] = rules.filter((rule) => rule.workload === workload);
+  if (first === undefined) return new Map();
+  const end = rules.indexOf(first) + (second === undefined ? 1 : 0);
+  return new Map(rules.slice(0, end).map((rule) => [rule.key, rule === first]));
+}

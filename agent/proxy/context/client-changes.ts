@@ -1,0 +1,162 @@
+// Finds the open connections and UDP flows of local programs that would now belong to another workload
+// (ADR 100). It only closes them: the redirect then selects the identity of the next connection.
+import type { OriginalDestination, SocketOwner } from "../../base/net/net.ts";
+import type { Deadline } from "../../base/timer-wheel.ts";
+import {
+  type AppliedSelectors,
+  matchesImpliedBy,
+  possibleWorkloads,
+} from "../../policy/lookup/applied-selectors.ts";
+import type { ChangeOf, ClientChange } from "../connection/open-connections.ts";
+import type { ThreadContext } from "../connection/thread-context.ts";
+import type { ContainerCallers } from "./container-callers.ts";
+import type { ClientView, MeshView } from "./mesh-view.ts";
+
+/** A further check finds connections that were not accepted yet, and those that have not closed. */
+const RECHECK_MS = 3_000;
+
+export interface ClientSocket {
+  readonly from: OriginalDestination;
+  readonly to: OriginalDestination;
+  /** A container's socket is in another network namespace, so its address selects the workload. */
+  readonly is: "tcp" | "udp" | "container";
+}
+
+interface Tracked extends ClientSocket {
+  /** `NAMESPACE/NAME`. Undefined: the host. */
+  readonly workload: string | undefined;
+  readonly identity: string;
+  /** False if the workload is that of all other processes. */
+  readonly isSelected: boolean;
+  /** When the connection was accepted. Undefined: before the first selectors arrived. */
+  rules: AppliedSelectors["rules"] | undefined;
+  /** When the connection's workload was last known to be right. */
+  definitions: AppliedSelectors["definitions"] | undefined;
+  owner: SocketOwner | undefined;
+}
+
+interface ClientChangesDeps {
+  readonly context: ThreadContext;
+  readonly containers: ContainerCallers;
+  readonly view: MeshView | undefined;
+}
+
+export class ClientChanges {
+  readonly #deps: ClientChangesDeps;
+  readonly #tracked = new WeakMap<object, Tracked>();
+  readonly #recheck: Deadline;
+  #first: AppliedSelectors | undefined;
+  #current: AppliedSelectors | undefined;
+  /** Lags until the further check, because the previous rules may have redirected a new connection. */
+  #settled: AppliedSelectors | undefined;
+  /** Set once the thread serves UDP. */
+  checkFlows: ((changeOf: ChangeOf) => void) | undefined;
+
+  constructor(deps: ClientChangesDeps) {
+    this.#deps = deps;
+    this.#recheck = deps.context.deadline(() => {
+      this.#settled = this.#current;
+      this.check();
+    });
+  }
+
+  /** `key` is the client's stream or flow. Makes no system call. */
+  track(key: object, client: ClientView, { from, to, is }: ClientSocket): void {
+    this.#tracked.set(key, {
+      from,
+      to,
+      is,
+      workload: client.workloadName,
+      identity: client.identity,
+      isSelected: client !== client.mesh.client(undefined),
+      rules: this.#current?.rules,
+      definitions: this.#settled?.definitions,
+      owner: undefined,
+    });
+  }
+
+  /** Call when a connection continues as another stream, such as after TLS termination. */
+  continueAs(key: object, next: object): void {
+    const tracked = this.#tracked.get(key);
+    if (tracked !== undefined) this.#tracked.set(next, tracked);
+  }
+
+  /** Call once the kernel has these rules, so that a client that reconnects gets its new identity. */
+  update(selectors: AppliedSelectors): void {
+    this.#current = selectors;
+    if (this.#first === undefined) {
+      this.#first = this.#settled = selectors;
+      return;
+    }
+    this.check();
+    this.#checkLater();
+  }
+
+  /** Costs one socket lookup in each connection's life. */
+  check(): void {
+    const [{ view, context }, current] = [this.#deps, this.#current];
+    if (view === undefined || current === undefined) return;
+    const clients = view.snapshot.workloads.map((_, at) => view.client(at));
+    const byName = new Map(clients.map((client) => [client.workloadName, client]));
+    const changeOf: ChangeOf = (key) => {
+      const tracked = this.#tracked.get(key);
+      if (tracked === undefined) return undefined;
+      tracked.definitions ??= this.#first?.definitions;
+      const possible =
+        tracked.is === "container"
+          ? this.#clientsAt(view, tracked.from.address)
+          : this.#workloadsOf(tracked, current).map(
+              (name) => byName.get(name) ?? view.client(undefined),
+            );
+      const change = possible && compare(tracked, possible, current);
+      if (change === "edited") this.#checkLater();
+      return change;
+    };
+    for (const connection of context.open.all()) connection.onClientsChanged?.(changeOf);
+    this.checkFlows?.(changeOf);
+  }
+
+  #checkLater(): void {
+    this.#recheck.set(this.#deps.context.nowMs() + RECHECK_MS);
+  }
+
+  /** Undefined until a runtime has reported the container. */
+  #clientsAt(view: MeshView, address: string): ClientView[] | undefined {
+    const { containers } = this.#deps;
+    return containers.isKnown(view, address)
+      ? [view.client(containers.workloadOf(view, address))]
+      : undefined;
+  }
+
+  #workloadsOf(tracked: Tracked, { rules }: AppliedSelectors): (string | undefined)[] {
+    const { from, to, is, isSelected, workload } = tracked;
+    tracked.owner ??= this.#deps.context.deps.ownerOf(from, to, is === "udp");
+    tracked.rules ??= this.#first?.rules ?? [];
+    const known = matchesImpliedBy(tracked.rules, isSelected ? workload : undefined);
+    return possibleWorkloads(rules, tracked.owner, known);
+  }
+}
+
+/** In doubt, a connection loses the identity of an edited workload, and keeps any other. */
+function compare(
+  tracked: Tracked,
+  possible: readonly ClientView[],
+  { definitions }: AppliedSelectors,
+): ClientChange | undefined {
+  const others = possible.filter(({ identity }) => identity !== tracked.identity);
+  if (others.length === 0) {
+    tracked.definitions = definitions;
+    return possible.every(({ workloadName }) => workloadName === tracked.workload)
+      ? undefined
+      : "moved";
+  }
+  const isEdited = (workload = ""): boolean => {
+    const [before, now] = [tracked.definitions?.get(workload), definitions.get(workload)];
+    return before !== undefined && now !== undefined && before !== now;
+  };
+  const isCertain = others.length === possible.length;
+  return isEdited(tracked.workload) ||
+    (isCertain && others.some(({ workloadName }) => isEdited(workloadName)))
+    ? "edited"
+    : "moved";
+}
