@@ -1,81 +1,64 @@
-// Holds one connection of each kind through the mesh. Each SIGUSR2 makes it use them all, and
-// print one JSON line. It replaces a connection only after the mesh has closed it, as pools do.
-// With the argument `serve`, it is the UDP server, which keeps sending to each peer.
-import { createSocket } from "node:dgram";
-import { once } from "node:events";
-import { Agent, get } from "node:http";
-import { type ClientHttp2Session, connect as connectHttp2 } from "node:http2";
+// An echo client for test/e2e/lifecycle/moved-connections.test.ts, run under Node. It holds idle
+// connections, streams up to 13 MB/s through each busy one, and checks every byte. It prints
+// `ready`, runs until the file `stop` exists, and prints its outcome as JSON.
+import { createHash, randomBytes } from "node:crypto";
+import { existsSync } from "node:fs";
 import { connect, type Socket } from "node:net";
-import { text } from "node:stream/consumers";
-import { setTimeout as sleep } from "node:timers/promises";
 
-export interface Usage {
-  /** The service account that the app saw, over HTTP/1.1 and over HTTP/2. */
-  readonly accounts: readonly (string | undefined)[];
-  /** The kinds of connections that were closed since the previous use. */
-  readonly closed: readonly string[];
+export interface HoldJob {
+  readonly host: string;
+  readonly port: number;
+  readonly quiet: number;
+  readonly busy: number;
+  readonly stop: string;
 }
 
-const UDP_PORT = 5_140;
-const UPGRADE = "GET / HTTP/1.1\r\nhost: web\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
-/** A flow counts as closed after this time without a datagram. */
-const SILENCE_MS = 1_500;
-const udp = createSocket("udp4");
-const agent = new Agent({ keepAlive: true });
-const sockets = new Map<string, Socket>();
-const closed = new Set<string>();
-let session: ClientHttp2Session | undefined;
-let hasFlow = false;
+/** The size is prime, so that a lost or duplicated block cannot look like the next one. */
+const BLOCK = randomBytes(65_521);
+const job = JSON.parse(process.argv[2] ?? "") as HoldJob;
+const failures: string[] = [];
 
-const accountIn = (body: string) => /URI=spiffe:[^"]*\/sa\/([^"]*)"/.exec(body)?.[1];
-
-async function useHttp1() {
-  const request = get("http://web/who", { agent });
-  const [response] = await once(request, "response");
-  if (!request.reusedSocket) closed.add("http1");
-  return accountIn(await text(response));
+/** Resolves when a first byte has come back. */
+function open(): Promise<Socket> {
+  const socket = connect({ host: job.host, port: job.port, allowHalfOpen: true });
+  socket.on("error", (error) => failures.push(error.message)).write("x");
+  return new Promise((resolve) => socket.once("data", () => resolve(socket)));
 }
 
-async function useHttp2() {
-  if (session === undefined || session.closed || session.destroyed) {
-    closed.add("http2");
-    session = connectHttp2("http://web");
-  }
-  return accountIn(await text(session.request({ ":path": "/who" })));
-}
-
-async function useTcp(kind: string, host: string, port: number): Promise<void> {
-  let socket = sockets.get(kind);
-  if (socket === undefined || socket.destroyed) {
-    closed.add(kind);
-    socket = connect(port, host).on("error", () => {});
-    sockets.set(kind, socket);
-  }
-  socket.write(UPGRADE);
-  await once(socket, "data");
-}
-
-async function useUdp(): Promise<void> {
-  const receive = () => Promise.race([once(udp, "message"), sleep(SILENCE_MS)]);
-  if (hasFlow && (await receive())) return;
-  closed.add("udp");
-  do udp.send("subscribe", UDP_PORT, "feed");
-  while (!(await receive()));
-  hasFlow = true;
-}
-
-async function use(): Promise<Usage> {
-  closed.clear();
-  await useUdp();
-  await useTcp("tcp", "raw", 9_000);
-  await useTcp("tunnel", "web", 80);
-  return { accounts: [await useHttp1(), await useHttp2()], closed: [...closed].sort() };
-}
-
-if (process.argv[2] === "serve")
-  udp.bind(UDP_PORT).on("message", (_, { address, port }) => {
-    setInterval(() => udp.send("news", port, address), 200);
+function check(socket: Socket, isBusy: boolean): () => Promise<number> {
+  const [sent, received] = [createHash("md5"), createHash("md5")];
+  let [bytes, isOver] = [0, !isBusy];
+  const send = (piece: Buffer): boolean => {
+    sent.update(piece);
+    return socket.write(piece);
+  };
+  const more = (): void => {
+    if (!isOver && send(BLOCK)) setTimeout(more, 5);
+  };
+  socket.on("drain", more).on("data", (piece: Buffer) => {
+    received.update(piece);
+    bytes += piece.length;
   });
-else process.on("SIGUSR2", async () => console.log(JSON.stringify(await use())));
-setInterval(() => {}, 60_000);
+  const closed = new Promise((resolve) => socket.once("close", resolve));
+  more();
+  return async () => {
+    isOver = true;
+    send(randomBytes(9));
+    socket.end();
+    await closed;
+    if (sent.digest("hex") !== received.digest("hex")) failures.push("other bytes came back");
+    return bytes;
+  };
+}
+
+const quiet: Socket[] = [];
+while (quiet.length < job.quiet)
+  quiet.push(
+    ...(await Promise.all(Array.from({ length: Math.min(50, job.quiet - quiet.length) }, open))),
+  );
+const ends = quiet.map((socket) => check(socket, false));
+for (let at = 0; at < job.busy; at++) ends.push(check(await open(), true));
 console.log("ready");
+while (!existsSync(job.stop)) await new Promise((resolve) => setTimeout(resolve, 100));
+const bytes = (await Promise.all(ends.map((end) => end()))).reduce((sum, one) => sum + one, 0);
+console.log(JSON.stringify({ failures: [...new Set(failures)], isBusy: bytes > 1_000_000 }));

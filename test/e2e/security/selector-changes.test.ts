@@ -4,7 +4,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdirSync, rmdirSync, writeFileSync } from "node:fs";
 import { cgroupRoot } from "../../../agent/os/host/slice.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Usage } from "../programs/held-connections.ts";
+import type { Usage } from "../programs/pooling-client.ts";
 import { Mesh } from "../support/mesh.ts";
 import { DATAGRAMS, UID } from "../support/ports.ts";
 
@@ -62,7 +62,7 @@ beforeAll(async () => {
     hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
   });
   const program = await mesh.hosts.nodeProgram(
-    new URL("../programs/held-connections.ts", import.meta.url).pathname,
+    new URL("../programs/pooling-client.ts", import.meta.url).pathname,
   );
   mesh.hosts.spawn("b", ["node", program, "serve"], { uid: UID.datagrams, log: "feed" });
   await mesh.apply(FEED);
