@@ -9,6 +9,7 @@ import {
   sha256OfAnchor,
   splitAnchors,
 } from "../../agent/io/trust-anchor.ts";
+import { writePem } from "../../agent/pki/pem.ts";
 import { fetchSuccessor } from "../../agent/pki/root-succession.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 
@@ -118,7 +119,7 @@ async function dialUnder(url: URL, caPem: string, options: DialOptions): Promise
 export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
   const socket = await handshake(url, undefined);
   try {
-    for (const anchor of claimedAnchors(chainOf(socket).map(pemOf)))
+    for (const anchor of claimedAnchors(chainOf(socket)))
       if (sha256OfAnchor(anchor) === caSha256) return anchor;
   } finally {
     socket.destroy();
@@ -131,19 +132,16 @@ export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
   );
 }
 
-function chainOf(socket: TLSSocket): Buffer[] {
-  const chain: Buffer[] = [];
+function chainOf(socket: TLSSocket): string[] {
+  const chain: string[] = [];
   let certificate: DetailedPeerCertificate | undefined = socket.getPeerCertificate(true);
   while (certificate?.raw !== undefined && chain.length < 8) {
-    chain.push(certificate.raw);
+    chain.push(writePem(certificate.raw, "CERTIFICATE"));
     const issuer: DetailedPeerCertificate | undefined = certificate.issuerCertificate;
     certificate = issuer === certificate ? undefined : issuer;
   }
   return chain;
 }
-
-const pemOf = (der: Buffer): string =>
-  `-----BEGIN CERTIFICATE-----\n${(der.toString("base64").match(/.{1,64}/g) ?? []).join("\n")}\n-----END CERTIFICATE-----\n`;
 
 function handshake(
   url: URL,

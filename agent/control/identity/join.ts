@@ -18,6 +18,7 @@ import { err, ok, type Result } from "../../base/result.ts";
 import { removeDurably, writeDurably } from "../../io/atomic-file.ts";
 import { claimedAnchors, sha256OfAnchor } from "../../io/trust-anchor.ts";
 import { isBun } from "../../os/sys/runtime.ts";
+import { writePem } from "../../pki/pem.ts";
 import { fetchSuccessor } from "../../pki/root-succession.ts";
 import { postJson, type RequestFailure } from "../client/server-client.ts";
 import { serverTls, uriIn } from "../client/server-tls.ts";
@@ -298,8 +299,7 @@ function chainOf(leaf: DetailedPeerCertificate): string[] {
   const chain: string[] = [];
   let at: DetailedPeerCertificate | undefined = leaf;
   while (at?.raw !== undefined && chain.length < CHAIN_CERTIFICATES_MAX) {
-    const base64 = at.raw.toString("base64").replace(/.{1,64}/g, "$&\n");
-    chain.push(`-----BEGIN CERTIFICATE-----\n${base64}-----END CERTIFICATE-----\n`);
+    chain.push(writePem(at.raw, "CERTIFICATE"));
     at = at.issuerCertificate === at ? undefined : at.issuerCertificate;
   }
   return chain;
