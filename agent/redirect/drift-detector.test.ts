@@ -40,6 +40,8 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
     /** Number of chain reads. */
     chainReads: 0,
     isRemoved: false,
+    /** Only a comparison finds this change. */
+    isSetFlushed: false,
     /** Whether the agent was ready when the last repair began. */
     wasReady: true,
   };
@@ -89,15 +91,17 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
     repair: async () => {
       kernel.wasReady = watch.isIntact;
       watch.stop();
+      const { isSetFlushed } = kernel;
+      kernel.isSetFlushed = false;
       const isPlanned = kernel.uses === 3 && kernel.routes === 2 && kernel.refused !== undefined;
       const isEntered = kernel.dormant === "" && kernel.policy === "accept";
-      events.push(isPlanned && isEntered ? "compared" : "repaired");
+      events.push(isPlanned && isEntered && !isSetFlushed ? "compared" : "repaired");
       kernel.dormant = "";
       kernel.policy = "accept";
       kernel.uses = 3;
       kernel.routes = 2;
       kernel.refused ??= 0;
-      watch.start(plan, undefined);
+      watch.start(plan, undefined, isSetFlushed);
     },
   });
   const seconds = async (count: number): Promise<string[]> => {
@@ -215,6 +219,27 @@ test("repairs slow down if a program keeps removing the rules", async () => {
   expect(repairs).toBeGreaterThan(15);
   expect(repairs).toBeLessThan(30);
   expect(events.join()).toContain("keeps changing");
+});
+
+test.each(["rules", "set"])("each of many flushes of the %s is repaired at once", async (what) => {
+  const { kernel, seconds, watch } = world();
+  for (let i = 1; i <= 30; i++) {
+    Object.assign(
+      kernel,
+      what === "set" ? { isSetFlushed: true, refused: i } : { uses: undefined },
+    );
+    watch.checkNow();
+    expect(await seconds(0)).toContain("repaired");
+    await seconds(2);
+  }
+});
+
+test("a failed repair is retried soon, and less often while it keeps failing", async () => {
+  const { seconds, watch } = world();
+  watch.scheduleRepair();
+  expect(await seconds(0.1)).toEqual(["compared"]);
+  for (let i = 0; i < 20; i++) watch.scheduleRepair();
+  expect([await seconds(4), await seconds(1)]).toEqual([[], ["compared"]]);
 });
 
 test("lost conntrack entries are restored as soon as the guard drops one of their packets", async () => {

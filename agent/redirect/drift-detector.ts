@@ -59,18 +59,17 @@ const ELEMENTS_PER_CHECK = 500;
  * finished.
  */
 const RECHECK_MS = 250;
-/** Another program may hold iptables' lock for a while. */
+/** A change fails if it coincides with a flush. Each further failure doubles the delay. */
+const RETRY_MS_MIN = 50;
 const REPAIR_AGAIN_MS = 5_000;
 /**
- * Maximum consecutive repairs. Further ones wait for REPAIR_AGAIN_MS, so that a program that keeps
- * removing the rules cannot keep the agent busy.
+ * Maximum repairs in a row that do not last until the next check. Further ones wait for
+ * REPAIR_AGAIN_MS, so that a program that keeps removing the rules cannot keep the agent busy.
  */
 const REPAIRS_MAX = 10;
-/** Each second without changes reduces the repair count by this much. */
-const REPAIR_DECAY = 0.1;
 /**
- * Rate limit for logging rejections, so that a client that provokes them cannot keep the agent
- * busy.
+ * Rate limit for logging rejections, and for comparisons after them that find nothing. A client that
+ * provokes rejections therefore cannot keep the agent busy.
  */
 const CHECKS_BETWEEN_LOGS = 10;
 const CLIENTS_LOGGED_MAX = 5;
@@ -120,10 +119,16 @@ export class DriftDetector {
   #lastFingerprint: number | undefined;
   #atStop: Reading = new Map();
   #knownLegacy = "";
+  #legacyAtStop = "";
   /** The chains belong to legacy iptables, which cannot be queried individually. */
   #isLegacy = false;
   #state: SyncState = "in_sync";
   #repairs = 0;
+  #retryMs = RETRY_MS_MIN;
+  /** A rejection is the only sign of some changes, such as a flushed nftables set. */
+  #hasNewRefusals = false;
+  /** Checks until rejections may cause a comparison. A comparison that repairs something ends the wait. */
+  #checksUntilCompare = 0;
   #refused = 0;
   /** Packets of untracked connections: now, and when the notify quota was last reset. */
   #untracked = 0;
@@ -161,6 +166,7 @@ export class DriftDetector {
   start(plan: RedirectPlan, openTable: string | undefined, hasChanged = false): void {
     if (hasChanged && this.#state === "verifying")
       this.#deps.log.warn("another program changed the redirect rules; they are restored");
+    this.#retryMs = RETRY_MS_MIN;
     const isFirst = this.#known.size === 0;
     if (this.#state === "drifted") this.#state = "in_sync";
     this.#counters = [GUARD, COPY, openTable]
@@ -172,12 +178,18 @@ export class DriftDetector {
     this.#ipsets = ipsets;
     this.#generation = this.#deps.kernel.generation();
     const counts = this.#count();
+    if (hasChanged) {
+      this.#noteRefusals(counts);
+      this.#hasNewRefusals = false;
+      this.#checksUntilCompare = 0;
+    }
     this.#known = this.#read(counts);
     this.#makeFingerprint(counts.refused[0] !== undefined);
     this.#knownLegacy = this.#readLegacy();
     this.#isLegacy = /\d/.test(this.#knownLegacy);
     // A change since stop() may not have been compared.
     this.#needsCompare = hasChanged || this.#differences(this.#atStop).length > 0;
+    this.#needsCompare ||= !isFirst && this.#knownLegacy !== this.#legacyAtStop;
     // The first time there is no earlier reading. An object that is missing now may have been
     // removed since the comparison.
     this.#needsCompare ||= isFirst && [...this.#known.values()].includes("-");
@@ -226,13 +238,21 @@ export class DriftDetector {
 
   /** Schedules a repair after a failed change. */
   scheduleRepair(): void {
+    this.#repairAfter(this.#retryMs);
+    this.#retryMs = Math.min(REPAIR_AGAIN_MS, 2 * this.#retryMs);
+  }
+
+  #repairAfter(delayMs: number): void {
     this.#timer?.cancel();
     this.#isStopped = false;
-    this.#timer = this.#deps.timers.after(REPAIR_AGAIN_MS, () => void this.#deps.repair());
+    this.#timer = this.#deps.timers.after(delayMs, () => void this.#deps.repair());
   }
 
   stop(): void {
-    if (!this.#isStopped) this.#atStop = this.#read(this.#count());
+    if (!this.#isStopped) {
+      this.#atStop = this.#read(this.#count());
+      this.#legacyAtStop = this.#readLegacy();
+    }
     this.#isStopped = true;
     this.#timer?.cancel();
   }
@@ -253,7 +273,8 @@ export class DriftDetector {
         this.#logChanged(this.#chains.map(textOf));
       return;
     }
-    if (!this.#findRefusals(counts) && this.#differences(this.#read(counts)).length === 0) return;
+    this.#noteRefusals(counts);
+    if (!this.#isCompareDue && this.#differences(this.#read(counts)).length === 0) return;
     this.#generation = this.#lastFingerprint = undefined; // forces a full read
     this.#scheduleCheck(0);
   }
@@ -266,16 +287,19 @@ export class DriftDetector {
     if (isNew) void this.#deps.restoreConntrack();
   }
 
-  /** Returns true if there are new rejections and none was logged recently. */
-  #findRefusals(counts: Counts): boolean {
+  get #isCompareDue(): boolean {
+    return this.#hasNewRefusals && this.#checksUntilCompare <= 0;
+  }
+
+  #noteRefusals(counts: Counts): void {
     const refused = counts.refused.reduce<number>((sum, count) => sum + (count ?? 0), 0);
     if (refused < this.#loggedRefused) this.#loggedRefused = 0; // the guard's rules were recreated
     if (refused !== this.#refused || this.#untracked !== this.#untrackedAtReset)
       for (const { table } of this.#counters)
         this.#deps.kernel.resetQuota({ family: "inet", table, name: NOTIFY_QUOTA });
+    this.#hasNewRefusals ||= refused > this.#refused;
     this.#refused = refused;
     this.#untrackedAtReset = this.#untracked;
-    return refused > this.#loggedRefused && this.#checksSinceLog > CHECKS_BETWEEN_LOGS;
   }
 
   #scheduleCheck(afterMs = CHECK_EVERY_MS): void {
@@ -294,6 +318,7 @@ export class DriftDetector {
     const isSame = fingerprint !== undefined && fingerprint === this.#lastFingerprint;
     this.#lastFingerprint = fingerprint;
     this.#checksSinceRead++;
+    this.#checksUntilCompare--;
     if (this.#checksSinceRead % ROUTES_EVERY_CHECKS === 0 && !this.#hasKnownRoutes())
       this.#checksSinceRead = READ_EVERY_CHECKS;
     const every = this.#ipsetsEveryChecks;
@@ -320,7 +345,8 @@ export class DriftDetector {
 
   /** True for every condition that the fingerprint does not cover. */
   #hasWork(): boolean {
-    const isBusy = this.#state === "removed" || this.#needsCompare || this.#repairs > 0;
+    const isBusy =
+      this.#state === "removed" || this.#needsCompare || this.#isCompareDue || this.#repairs > 0;
     return (
       isBusy || this.#refused !== this.#loggedRefused || this.#isLegacy || this.#deps.isRemoved()
     );
@@ -349,17 +375,24 @@ export class DriftDetector {
     this.#checksSinceLog++;
     const counts = this.#count();
     this.#checkUntracked(counts);
-    const shouldLog = this.#findRefusals(counts);
+    this.#noteRefusals(counts);
+    const shouldLog =
+      this.#refused > this.#loggedRefused && this.#checksSinceLog > CHECKS_BETWEEN_LOGS;
     const now = this.#mustReadChains() ? this.#read(counts) : this.#readUnreported(counts);
     const changed = this.#differences(now);
     if (shouldLog) await this.#logRefusals();
     if (changed.length > 0) this.#logChanged(changed);
     const needsCompare =
-      this.#needsCompare || shouldLog || this.#readLegacy() !== this.#knownLegacy;
+      this.#needsCompare || this.#isCompareDue || this.#readLegacy() !== this.#knownLegacy;
     if (this.#isStopped) return;
-    if (changed.length === 0) this.#repairs = Math.max(0, this.#repairs - REPAIR_DECAY);
+    if (this.#isCompareDue) {
+      this.#hasNewRefusals = false;
+      this.#checksUntilCompare = CHECKS_BETWEEN_LOGS + 1;
+    }
+    if (changed.length === 0) this.#repairs = 0;
     if (changed.length === 0 && !needsCompare) this.#scheduleCheck();
-    else if (changed.length > 0 && this.#repairs++ >= REPAIRS_MAX) this.scheduleRepair();
+    else if (changed.length > 0 && this.#repairs++ >= REPAIRS_MAX)
+      this.#repairAfter(REPAIR_AGAIN_MS);
     else await this.#repair();
   }
 

@@ -265,7 +265,7 @@ export class RedirectReconciler {
       const hadProblem = this.problem;
       const repaired = await this.#reconcile(this.#snapshot, true);
       if (!repaired.ok && repaired.error !== hadProblem)
-        this.#deps.log.error("failed to restore the redirect rules; trying again every 5 s", {
+        this.#deps.log.error("failed to restore the redirect rules; trying again", {
           reason: repaired.error,
         });
       this.#deps.onRepaired?.();
