@@ -4,6 +4,7 @@
 import type { Timer } from "../base/clock.ts";
 import { DynamicQuota } from "../base/dynamic-quota.ts";
 import { LeaderLink, type LinkDeps } from "./leader-link.ts";
+import { hasLeases, Lease } from "./lease.ts";
 import {
   type BucketName,
   OVERFLOW_KEY,
@@ -16,6 +17,12 @@ import { TokenTable, tokenMemory } from "./token-table.ts";
 const SWEEP_MS = 500;
 /** This part of the table is reserved for each limit's unkeyed or overflow bucket. */
 const RESERVED = 1 / 16;
+/** Keys with a lease keep their entries for long, so they get only this part of the table. */
+const LEASED = 1 / 8;
+const LEASE_IDLE_MS = 3_600_000;
+/** Renewals tell the leader what was spent, and shrink the leases of a budget that runs low. */
+const RENEW_MS_MIN = 5_000;
+const RENEW_GAP_MS = 20;
 
 export interface HostTokensDeps extends LinkDeps {
   /** Converts a thread's key to the form that may leave the host. */
@@ -30,6 +37,9 @@ export class HostTokens {
   readonly #byIndex: (PrepaidBucket | undefined)[] = [];
   readonly #freeIndexes: number[] = [];
   readonly #capacity: DynamicQuota;
+  readonly #leaseCapacity: DynamicQuota;
+  #leases = 0;
+  #isLeasing = true;
   /** The threads that have received the table. */
   readonly #threads = new WeakSet<object>();
   #limits: ReadonlyMap<string, LimitSettings> = new Map();
@@ -39,12 +49,14 @@ export class HostTokens {
     const table = new TokenTable(tokenMemory(config.entriesMax));
     this.#deps = deps;
     this.#capacity = new DynamicQuota(Math.floor(table.entries * (1 - RESERVED)));
+    this.#leaseCapacity = new DynamicQuota(Math.floor(table.entries * LEASED));
     this.link = new LeaderLink(deps);
     this.#bucketDeps = {
       ...deps,
       table,
       enqueue: (bucket) => this.link.enqueue(bucket),
       outageMs: () => this.link.outageMs,
+      sinceOutageMs: () => this.link.sinceOutageMs,
     };
   }
 
@@ -58,6 +70,22 @@ export class HostTokens {
     }
     if (limits.size > 0) this.link.start();
     else this.link.stop();
+    // The first request may come during an outage.
+    for (const [limit, settings] of limits)
+      if (!settings.isKeyed && this.#isLeased(settings))
+        this.#bucketOf({ limit, key: "", client: "" });
+    this.#sweep();
+  }
+
+  /** Returns the leases, because this process will end. `isPending` shows the progress. */
+  endLeases(): void {
+    this.#isLeasing = false;
+    this.#sweep();
+  }
+
+  /** True while tokens are on their way to or from a connected leader. */
+  get isPending(): boolean {
+    return !this.link.isDown && this.#buckets.values().some((bucket) => bucket.isPending);
   }
 
   /** `thread` identifies the sender, and `send` replies to it. */
@@ -100,6 +128,7 @@ export class HostTokens {
     this.#capacity.take(name.client, 1, limit);
     this.#buckets.set(id, bucket);
     this.#byIndex[index] = bucket;
+    this.#setLease(bucket, this.#wantsLease(bucket));
     this.#sweepSoon();
     return bucket;
   }
@@ -107,12 +136,43 @@ export class HostTokens {
   #sweepSoon(): void {
     this.#sweeper ??= this.#deps.timers.after(SWEEP_MS, () => {
       this.#sweeper = undefined;
-      for (const [id, bucket] of this.#buckets) if (bucket.sweep()) this.#release(id, bucket);
+      this.#sweep();
       if (this.#buckets.size > 0) this.#sweepSoon();
     });
   }
 
+  #sweep(): void {
+    const renewMs = Math.max(RENEW_MS_MIN, this.#leases * RENEW_GAP_MS);
+    for (const [id, bucket] of this.#buckets) {
+      this.#setLease(bucket, this.#wantsLease(bucket));
+      if (bucket.sweep(renewMs)) this.#release(id, bucket);
+    }
+  }
+
+  #isLeased(settings: LimitSettings): boolean {
+    return this.#isLeasing && !settings.failsOpen && hasLeases(settings);
+  }
+
+  #wantsLease(bucket: PrepaidBucket): boolean {
+    const { name, settings, lease } = bucket;
+    if (!this.#isLeased(settings) || name.key === OVERFLOW_KEY) return false;
+    if (!settings.isKeyed) return name.key === "";
+    if (lease !== undefined) return bucket.idleMs < LEASE_IDLE_MS || this.link.isDown;
+    return (
+      bucket.idleMs < LEASE_IDLE_MS && this.#leaseCapacity.hasCapacityFor(name.client, name.limit)
+    );
+  }
+
+  #setLease(bucket: PrepaidBucket, isWanted: boolean): void {
+    if (isWanted === (bucket.lease !== undefined)) return;
+    const change = isWanted ? 1 : -1;
+    bucket.lease = isWanted ? new Lease() : undefined;
+    this.#leases += change;
+    this.#leaseCapacity.take(bucket.name.client, change, bucket.name.limit);
+  }
+
   #release(id: string, bucket: PrepaidBucket): void {
+    this.#setLease(bucket, false);
     const { index } = bucket.entry;
     bucket.close();
     this.link.cancel(bucket);

@@ -57,6 +57,8 @@ export class LeaderLink {
   #timer: Timer | undefined;
   #flusher: Timer | undefined;
   #downSinceMs: number | undefined;
+  #reconnectedAtMs = Number.NEGATIVE_INFINITY;
+  #wasConnected = false;
   #leaderUrls: string[] = [];
   #dials = 0;
   #silentTicks = 0;
@@ -72,12 +74,18 @@ export class LeaderLink {
     return this.#downSinceMs === undefined ? 0 : this.#deps.clock.nowMs() - this.#downSinceMs;
   }
 
+  /** Time since the end of the last outage. The first connection ends none. */
+  get sinceOutageMs(): number {
+    return this.#deps.clock.nowMs() - this.#reconnectedAtMs;
+  }
+
   get isDown(): boolean {
     return this.#downSinceMs !== undefined;
   }
 
   start(): void {
     if (this.#timer !== undefined) return;
+    this.#wasConnected = false;
     this.#downSinceMs = this.#deps.clock.nowMs();
     this.#dial();
   }
@@ -164,6 +172,8 @@ export class LeaderLink {
       this.#redial(`${url}: ${message === undefined ? "malformed message" : "not the leader"}`);
       return;
     }
+    if (this.isDown && this.#wasConnected) this.#reconnectedAtMs = this.#deps.clock.nowMs();
+    this.#wasConnected = true;
     this.#silentTicks = 0;
     this.#downSinceMs = undefined;
     this.#leaderUrls = [];
@@ -199,7 +209,8 @@ function parseServerMessage(text: string): QuotaServerMessage | undefined {
         ? message.leader.every((url) => url.startsWith("https://"))
         : message.responses.every(
             ({ grant }) =>
-              grant === undefined || [grant.tokens, grant.remaining, grant.retryMs].every(isCount),
+              grant === undefined ||
+              [grant.tokens, grant.lease, grant.remaining, grant.retryMs].every(isCount),
           );
     return isValid ? message : undefined;
   } catch {

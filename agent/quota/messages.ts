@@ -21,13 +21,19 @@ export interface TokenRequest {
   /** Further tokens, for expected requests. */
   readonly prefetch: number;
   readonly returned: number;
+  /** Tokens that the host keeps after this return. */
+  readonly kept: number;
+  /** Tokens that the host's demand needs in an outage (lease.ts). Absent: it wants no lease. */
+  readonly lease?: number | undefined;
   /** Requests over the limit since the last report. Only for display. */
   readonly denied: number;
 }
 
 export interface Grant {
   readonly tokens: number;
-  /** Tokens left in the server's bucket. */
+  /** Tokens that the host may keep without demand. */
+  readonly lease: number;
+  /** Tokens left in the server's bucket and in other hosts' leases. */
   readonly remaining: number;
   /** 0, or the time until the bucket may have more tokens for this host. */
   readonly retryMs: number;

@@ -5,6 +5,7 @@
 //                      -> backoff (the server's bucket is empty, or it gave no grant) -> idle
 import type { Clock, Timer, Timers } from "../base/clock.ts";
 import type { Requester } from "./leader-link.ts";
+import type { Lease } from "./lease.ts";
 import {
   type BucketName,
   type EntryRef,
@@ -26,12 +27,16 @@ const NO_GRANT_BACKOFF_MS = 100;
 const IDLE_MS = 5_000;
 /** An idle key's unpaid cost is dropped after this time, to free its entry. */
 const DEBT_IDLE_MS = 3_600_000;
+/** A key counts as over its limit for this long after a denial. */
+const OVER_LIMIT_MS = 30_000;
 
 export interface LimitSettings {
   readonly timeoutMs: number;
   /** Requests pass while no server responds. */
   readonly failsOpen: boolean;
   readonly tokensPerMs: number;
+  readonly burst: number;
+  readonly isKeyed: boolean;
 }
 
 export interface PrepaidDeps {
@@ -42,6 +47,8 @@ export interface PrepaidDeps {
   enqueue(bucket: Requester): void;
   /** Time since the leader last responded, or 0 while it is connected. */
   outageMs(): number;
+  /** Time since the end of the last outage. */
+  sinceOutageMs(): number;
 }
 
 interface Waiter {
@@ -53,6 +60,8 @@ export class PrepaidBucket implements Requester {
   readonly name: BucketName;
   readonly entry: EntryRef;
   settings: LimitSettings;
+  /** When it is removed, the next sweep() returns its tokens. */
+  lease: Lease | undefined;
   readonly #deps: PrepaidDeps;
   readonly #waiters = new Set<Waiter>();
   #state: "idle" | "requesting" | "backoff" = "idle";
@@ -66,6 +75,7 @@ export class PrepaidBucket implements Requester {
   #demandMs = 0;
   #sampledAtMs: number;
   #usedAtMs: number;
+  #deniedAtMs = Number.NEGATIVE_INFINITY;
   #target = 0;
   #backoff: Timer | undefined;
 
@@ -113,14 +123,30 @@ export class PrepaidBucket implements Requester {
     else table.setLowWater(this.entry, lowWater);
   }
 
-  /** Call periodically. Returns surplus tokens. True: the key is idle, and can be released. */
-  sweep(): boolean {
+  /** Time since the key's last request. */
+  get idleMs(): number {
+    return this.#deps.clock.nowMs() - this.#usedAtMs;
+  }
+
+  /** True while tokens wait for their return, or a request for its response. */
+  get isPending(): boolean {
+    return this.#surplus > 0 || this.#state === "requesting";
+  }
+
+  /**
+   * Call periodically. Returns surplus tokens, and renews a lease that is older than `renewMs`.
+   * True: the key is idle, and can be released.
+   */
+  sweep(renewMs: number): boolean {
     this.#sample();
-    const idleMs = this.#deps.clock.nowMs() - this.#usedAtMs;
+    const { idleMs } = this;
+    if (this.#isLeaseShort || this.lease?.isOutdated(this.#sampledAtMs, renewMs)) this.#enqueue();
     if (this.#surplus > 0 || this.#denied > 0 || (this.#debt > 0 && idleMs < IDLE_MS))
       this.#enqueue();
     // Only a grant ends this state, and data threads send no message while it lasts.
     if (this.#deps.table.isUnavailable(this.entry)) this.#enqueue();
+    if (this.lease !== undefined || (this.#surplus > 0 && this.#deps.outageMs() === 0))
+      return false;
     return this.#waiters.size === 0 && idleMs > (this.#debt > 0 ? DEBT_IDLE_MS : IDLE_MS);
   }
 
@@ -140,6 +166,8 @@ export class PrepaidBucket implements Requester {
     return {
       needed: this.#needed + this.#unserved,
       returned: table.take(this.entry, this.#surplus),
+      kept: table.tokens(this.entry),
+      lease: this.lease?.request(this.#sampledAtMs),
       prefetch: Math.max(0, this.#target - table.tokens(this.entry)),
       denied,
     };
@@ -154,16 +182,39 @@ export class PrepaidBucket implements Requester {
       return;
     }
     table.setRemaining(this.entry, grant.remaining);
+    if (this.lease !== undefined) this.lease.size = grant.lease;
     // An outage leaves no debt, because it would deny requests long after the servers are back.
     this.#distribute(Math.max(0, grant.tokens - this.#unserved));
     if (grant.retryMs === 0) {
       table.setWhenEmpty(this.entry, "ask");
       this.#state = "idle";
       // The server may have granted less in advance than the target.
-      if (this.#needed > 0) this.#enqueue();
+      if (this.#needed > 0 || (grant.tokens > 0 && this.#isLeaseShort)) this.#enqueue();
       else table.setLowWater(this.entry, Math.floor(table.tokens(this.entry) / 2));
       return;
     }
+    if (this.#awaitsRefill(grant.retryMs)) {
+      table.setWhenEmpty(this.entry, "ask");
+      this.#backOff(grant.retryMs, () => this.refill());
+    } else this.#deny(grant);
+  }
+
+  /**
+   * A new leader's bucket may start empty, while the outage has left requests waiting. They wait for
+   * the refill too, unless the key was already over its limit.
+   */
+  #awaitsRefill(retryMs: number): boolean {
+    const { clock, sinceOutageMs } = this.#deps;
+    const { timeoutMs, tokensPerMs } = this.settings;
+    const refillMs = Math.max(retryMs, this.#needed / tokensPerMs);
+    return (
+      sinceOutageMs() + refillMs < timeoutMs && clock.nowMs() - this.#deniedAtMs > OVER_LIMIT_MS
+    );
+  }
+
+  #deny(grant: Grant): void {
+    const { table, clock } = this.#deps;
+    if (this.#waiters.size > 0) this.#deniedAtMs = clock.nowMs();
     table.setWhenEmpty(this.entry, grant.retryMs + this.#debt / this.settings.tokensPerMs);
     this.#denied += this.#waiters.size;
     this.#replyToAll("denied");
@@ -184,7 +235,14 @@ export class PrepaidBucket implements Requester {
 
   get #surplus(): number {
     const tokens = this.#deps.table.tokens(this.entry);
-    return tokens > 1.5 * this.#target ? tokens - this.#target : 0;
+    const leased = this.lease?.size ?? 0;
+    return tokens > Math.max(1.5 * this.#target, 1.1 * leased)
+      ? tokens - Math.max(this.#target, leased)
+      : 0;
+  }
+
+  get #isLeaseShort(): boolean {
+    return this.lease?.isShort(this.#deps.table.tokens(this.entry)) === true;
   }
 
   #enqueue(): void {
@@ -229,7 +287,10 @@ export class PrepaidBucket implements Requester {
     const nowMs = clock.nowMs();
     const passedMs = nowMs - this.#sampledAtMs;
     const demand = table.drain(this.entry, "demand");
-    this.#denied += table.drain(this.entry, "denied");
+    const denied = table.drain(this.entry, "denied");
+    this.#denied += denied;
+    if (denied > 0) this.#deniedAtMs = nowMs;
+    this.lease?.sample(demand, passedMs);
     this.#sampledAtMs = nowMs;
     if (demand > 0) this.#usedAtMs = nowMs;
     // A sudden change replaces the history, so that few requests wait and few tokens lie unused.

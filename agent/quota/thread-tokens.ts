@@ -45,7 +45,7 @@ export class ThreadTokens {
     if (entry !== undefined) this.#noteDemand(entry, taken);
   }
 
-  /** An estimate, which omits the tokens that other hosts hold. Undefined: the key is not in use. */
+  /** An estimate, from the leader's last response. Undefined: the key is not in use. */
   remaining(limit: string, key: string): number | undefined {
     const entry = this.#find(limit, key);
     return entry && this.#table.remaining(entry);

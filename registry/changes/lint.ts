@@ -3,6 +3,7 @@
 
 import { readPatches } from "../../agent/api/extensions/envoy-patches.ts";
 import { pluginCodesOf } from "../../agent/api/extensions/plugin-resources.ts";
+import { timeoutOf } from "../../agent/api/ironmesh/rate-limit.ts";
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { isKindWith, kindOf } from "../../agent/api/kinds.ts";
 import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
@@ -13,9 +14,11 @@ import { suggest } from "../../agent/api/schema/suggest.ts";
 import type { TargetRef } from "../../agent/api/schema/target-refs.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
 import type { Problem } from "../../agent/base/result.ts";
+import { compileRate } from "../../agent/policy/compile/workloads/rate-limits.ts";
 import { HostResolver } from "../../agent/policy/match/hosts.ts";
 import type { Labels } from "../../agent/policy/match/labels.ts";
 import { labelsMatch } from "../../agent/policy/match/labels.ts";
+import { hasLeases } from "../../agent/quota/lease.ts";
 import { accountOfGroup } from "../model/group-members.ts";
 import type { Candidate } from "./compile-hosts.ts";
 import { lintGatewayBindings, lintListeners } from "./lint-gateways.ts";
@@ -46,6 +49,7 @@ export function lint(
       ...lintListeners(one, workloads),
       ...memberless(one, workloads),
       ...avoidablePlugin(one),
+      ...outageEffects(one),
       ...unknownClusters(one, catalog),
     );
   }
@@ -62,6 +66,24 @@ function avoidablePlugin(document: ResourceDocument): Problem[] {
   return Object.keys(wanted).length === 0
     ? []
     : [{ document: titleOf(document), path, reason, severity: "warning" }];
+}
+
+/** Only mesh-wide limits make traffic depend on the config servers. A stated `failureMode` accepts that. */
+function outageEffects(document: ResourceDocument): Problem[] {
+  if (document.kind !== "RateLimit") return [];
+  const policy = { ...document.metadata, spec: specOf(document, "RateLimit") };
+  return (policy.spec.limits ?? []).flatMap((limit, i) => {
+    if (limit.scope !== "MESH" || limit.dryRun || limit.failureMode !== undefined) return [];
+    const { requests, perMs, burst } = compileRate(policy, limit);
+    const timeout = timeoutOf(limit);
+    const newKeys =
+      limit.by === undefined ? "" : `, or after ${timeout} for a key that is new to it`;
+    const when = hasLeases({ burst, tokensPerMs: requests / perMs })
+      ? `once a host has spent its lease (10 minutes of its recent traffic, at most 10 % of the remaining budget)${newKeys}`
+      : `after ${timeout}, because this limit is too small for leases`;
+    const reason = `while no config server is reachable, requests get 503 ${when}: set \`failureMode\` to ALLOW to admit them, or to DENY to accept this`;
+    return { document: titleOf(document), path: `spec.limits[${i}]`, reason, severity: "warning" };
+  });
 }
 
 function unknownClusters(

@@ -82,7 +82,8 @@ export class Sessions {
       return;
     }
     const { peer, remoteAddress } = bindingsOf(socket);
-    if (this.#deps.hub.isRestorePending) {
+    // Tokens change no host's configuration, so they need not wait for the review.
+    if (this.#deps.hub.isRestorePending && request.url === SESSION_PATH) {
       // A close code, because Bun's WebSocket client does not report an HTTP status.
       this.#server.handleUpgrade(request, socket, head, (ws) => {
         ws.on("error", () => ws.terminate());

@@ -3,7 +3,8 @@
 // While the bucket is contended, its refill is credited to the hosts in equal parts, up to each
 // host's demand. A host can take its own credit, and the tokens that no other host has credit for.
 // Asking for more, or more often, therefore gains a host nothing.
-import type { Grant, TokenRequest } from "../../agent/quota/messages.ts";
+import { hasLeases } from "../../agent/quota/lease.ts";
+import { type Grant, TOKENS_MAX, type TokenRequest } from "../../agent/quota/messages.ts";
 import type { Limit } from "./limit.ts";
 
 /** A host that sends no request for this long no longer counts. */
@@ -28,6 +29,14 @@ const OVERLOAD_MS = 300;
 const PACE_BURST_MS = 10;
 const PACE_BURST_MIN = 8;
 const RATE_WINDOW_MS = 5_000;
+/** The limit's hosts share this part of the unspent tokens as leases, whatever their demand. */
+const IDLE_LEASES_PART = 0.01;
+/** Leases for demand come from this part. A host gets at most half of what the others leave of it. */
+const LEASES_PART = 0.2;
+/** A lease is filled only below this part of its size, because that needs a write to the store. */
+const LEASE_FILL_PART = 0.9;
+/** Longer than the time between a host's renewals. */
+const LEASE_IDLE_MS = 180_000;
 /** Absorbs the rounding of floating-point sums. */
 export const EPSILON = 1e-6;
 
@@ -37,6 +46,8 @@ interface Share {
   demand: number;
   /** An upper bound of the tokens that the host can return. */
   held: number;
+  /** The unspent tokens of its lease, at its last request. */
+  leased: number;
   seenAtMs: number;
   /** A host that has not asked again by then earns no credit for its demand. */
   dueAtMs: number;
@@ -50,10 +61,14 @@ export class Bucket {
   readonly key: string;
   /** The value of Limit.refilled() at which the bucket is full again. */
   fullAt: number;
-  /** The `fullAt` that the store has. */
+  /** The store has this `fullAt`, or a later one. */
   storedFullAt = 0;
   /** Requests over the limit that hosts have reported. */
   denied = 0;
+  /** The sum of Share.leased. */
+  leased = 0;
+  /** Leases of an earlier leader and of forgotten hosts. A host that reports them can return them. */
+  unassigned = 0;
   readonly #shares = new Map<string, Share>();
   #credits = 0;
   #busyHosts = 0;
@@ -83,11 +98,47 @@ export class Bucket {
     return (Math.max(0, this.#recentAt(nowMs)) * 1_000) / RATE_WINDOW_MS;
   }
 
-  grant(host: string, request: TokenRequest, nowMs: number): Grant {
-    const { needed, prefetch } = request;
-    const { burst, tokensPerMs } = this.limit.rate;
+  /** `selectedHosts` is the number of hosts that may use the limit. */
+  grant(host: string, request: TokenRequest, selectedHosts: number, nowMs: number): Grant {
     this.#credit(nowMs);
     const share = this.#noteRequest(host, request, nowMs);
+    const { tokens, retryMs } = this.#grantDemand(share, request, nowMs);
+    const kept = request.kept + Math.max(0, tokens - request.needed);
+    this.#setLeased(share, request.lease === undefined ? 0 : kept);
+    const lease = this.#leaseSize(share, request, selectedHosts, nowMs);
+    // Waiting requests must not wait for the store because of a lease. The host asks again.
+    const isFilled = request.needed === 0 && kept < LEASE_FILL_PART * lease;
+    const added = isFilled ? Math.min(lease - kept, Math.floor(this.remaining(nowMs) / 2)) : 0;
+    this.#move(share, added, nowMs);
+    this.#setLeased(share, share.leased + added);
+    const remaining =
+      Math.min(this.remaining(nowMs) + this.leased, this.limit.rate.burst) - share.leased;
+    return { tokens: tokens + added, lease, remaining: Math.max(0, remaining), retryMs };
+  }
+
+  #leaseSize(share: Share, { lease }: TokenRequest, selectedHosts: number, nowMs: number): number {
+    const { rate } = this.limit;
+    if (lease === undefined || !hasLeases(rate) || nowMs - this.#shortAtMs < CONTENDED_MS) return 0;
+    const unspent = Math.min(rate.burst, this.remaining(nowMs) + this.leased);
+    const sizeMin = (IDLE_LEASES_PART * unspent) / selectedHosts;
+    const sizeMax = (LEASES_PART * unspent - (this.leased - share.leased)) / 2;
+    return Math.floor(Math.min(TOKENS_MAX, Math.max(sizeMin, Math.min(lease, sizeMax))));
+  }
+
+  /** Leased tokens count in tokensPerSecond() when they are spent. */
+  #setLeased(share: Share, tokens: number): void {
+    const change = Math.min(tokens, share.held) - share.leased;
+    share.leased += change;
+    this.leased += change;
+    this.#recent -= change;
+  }
+
+  #grantDemand(
+    share: Share,
+    { needed, prefetch }: TokenRequest,
+    nowMs: number,
+  ): Pick<Grant, "tokens" | "retryMs"> {
+    const { burst, tokensPerMs } = this.limit.rate;
     const level = this.remaining(nowMs);
     const own = Math.floor(share.credit + EPSILON);
     const reserved = Math.min(
@@ -110,7 +161,7 @@ export class Bucket {
 
     const remaining = level - tokens;
     share.isShort = tokens === available && tokens < share.demand;
-    if (!share.isShort) return { tokens, remaining, retryMs: 0 };
+    if (!share.isShort) return { tokens, retryMs: 0 };
     if (nowMs - this.#shortAtMs > OVERLOAD_MS) this.#pacedUntilMs = nowMs;
     this.#shortAtMs = nowMs;
     const nextTokenMs = (remaining + 1 - this.#level(nowMs)) / tokensPerMs;
@@ -123,20 +174,27 @@ export class Bucket {
     // A host with a small share asks less often than it could poll.
     const shareMs = Math.min(SHARE_IDLE_MS, this.#busyHosts / tokensPerMs);
     share.dueAtMs = nowMs + 2 * Math.max(pollMs, shareMs, share.gapMs);
-    return { tokens, remaining, retryMs: Math.ceil(Math.max(nextTokenMs, pollMs)) };
+    return { tokens, retryMs: Math.ceil(Math.max(nextTokenMs, pollMs)) };
   }
 
   /** Takes back tokens that were never sent. */
   revoke(host: string, tokens: number, nowMs: number): void {
     const share = this.#shares.get(host);
-    if (share !== undefined) this.#move(share, -Math.min(tokens, share.held), nowMs);
+    if (share === undefined) return;
+    this.#move(share, -Math.min(tokens, share.held), nowMs);
+    this.#setLeased(share, Math.max(0, share.leased - tokens));
   }
 
   /** Forgets idle hosts. Returns true if the bucket then equals a new one. */
   sweep(nowMs: number): boolean {
     const idleMs = nowMs - this.#shortAtMs < CONTENDED_MS ? CONTENDED_MS : SHARE_IDLE_MS;
     for (const [host, share] of this.#shares) {
-      if (nowMs - share.seenAtMs < idleMs) continue;
+      if (nowMs - share.seenAtMs < (share.leased > 0 ? LEASE_IDLE_MS : idleMs)) continue;
+      this.leased -= share.leased;
+      this.unassigned = Math.min(
+        this.unassigned + share.leased,
+        Math.floor(LEASES_PART * this.limit.rate.burst),
+      );
       this.#shares.delete(host);
       this.#credits -= share.credit;
     }
@@ -148,12 +206,21 @@ export class Bucket {
       credit: 0,
       demand: 0,
       held: 0,
+      leased: 0,
       seenAtMs: 0,
       dueAtMs: 0,
       gapMs: 0,
       isShort: false,
     };
     this.#shares.set(host, share);
+    const assigned = Math.min(
+      this.unassigned,
+      Math.max(0, request.kept + request.returned - share.held),
+    );
+    this.unassigned -= assigned;
+    share.held += assigned;
+    share.leased += assigned;
+    this.leased += assigned;
     this.#move(share, -Math.min(request.returned, share.held), nowMs);
     this.denied += request.denied;
     share.demand = request.needed + request.prefetch;

@@ -16,7 +16,7 @@ const SEGMENT_ROWS_MAX = 400;
 const SEGMENTS_MIN = 16;
 const REMOVED_SEGMENTS_MAX = 32;
 
-type Row = readonly [serial: number, key: string, fullAt: number];
+type Row = readonly [serial: number, key: string, fullAt: number, leased?: number];
 
 export interface StoredLedger {
   readonly limits: readonly StoredLimit[];
@@ -70,11 +70,13 @@ export class Ledger {
     for (const [id, text] of [...segments].sort(([a], [b]) => a - b)) {
       const segment = new Set<Entry>();
       this.#segments.set(id, segment);
-      for (const [serial, key, fullAt] of JSON.parse(text) as Row[]) {
+      for (const [serial, key, fullAt, leased = 0] of JSON.parse(text) as Row[]) {
         const limit = bySerial.get(serial);
-        if (limit === undefined || fullAt <= limit.refilled(nowMs)) continue;
-        const entry = this.#entries.get(idOf(limit, key)) ?? this.#add(limit, key, "");
-        entry.bucket.fullAt = fullAt + unstoredMax(limit.rate);
+        const known = limit && this.#entries.get(idOf(limit, key));
+        if (limit === undefined || (!known && fullAt <= limit.refilled(nowMs))) continue;
+        const entry = known ?? this.#add(limit, key, "");
+        entry.bucket.fullAt = Math.max(limit.unknownFullAt, fullAt + unstoredMax(limit.rate));
+        entry.bucket.unassigned = leased;
         noteStored(entry, fullAt, segment);
       }
     }
@@ -123,11 +125,10 @@ export class Ledger {
   /** Schedules a write early enough that most grants need not wait for it. */
   noteUse(bucket: Bucket, nowMs: number): void {
     const allowed = unstoredMax(bucket.limit.rate);
-    if (
-      allowed === bucket.limit.rate.burst ||
-      unstored(bucket, bucket.fullAt, nowMs) <= allowed / 2
-    )
-      return;
+    if (allowed === bucket.limit.rate.burst) return;
+    // A returned lease lowers the stored use. Grants rely on the lower value from now on.
+    if (bucket.storedFullAt - bucket.fullAt > allowed) bucket.storedFullAt = bucket.fullAt;
+    else if (unstored(bucket, bucket.fullAt, nowMs) <= allowed / 2) return;
     const entry = this.#entries.get(idOf(bucket.limit, bucket.key));
     if (entry !== undefined) this.#dirty.add(entry);
   }
@@ -157,13 +158,15 @@ export class Ledger {
       for (const entry of live) entries.add(entry);
       if (remove.push(id) === REMOVED_SEGMENTS_MAX) break;
     }
-    // A stored value never falls, because grants during the write rely on it.
+    // Grants during the write rely on `storedFullAt`, so nothing lower is written.
     const written = [...entries].map(
       (entry) => [entry, Math.max(entry.bucket.fullAt, entry.bucket.storedFullAt)] as const,
     );
-    const rows = written.map(
-      ([{ bucket }, fullAt]): Row => [bucket.limit.serial, bucket.key, fullAt],
-    );
+    const rows = written.map(([{ bucket }, fullAt]): Row => {
+      const row = [bucket.limit.serial, bucket.key, fullAt] as const;
+      const leased = bucket.leased + bucket.unassigned;
+      return leased === 0 ? row : [...row, leased];
+    });
     const put = rows.length === 0 ? undefined : ([this.#serial++, JSON.stringify(rows)] as const);
     const rates = [...this.#limits.values()].map((limit) => [limit, limit.rate] as const);
     return {

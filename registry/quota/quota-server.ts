@@ -123,7 +123,7 @@ export class QuotaServer {
     const bucket = ledger.bucket(request.limit, limit.isKeyed ? request.key : "", peer.host);
     if (bucket === undefined) return { id };
     const nowMs = this.#deps.clock.nowMs();
-    const response = { id, grant: bucket.grant(peer.host, request, nowMs) };
+    const response = { id, grant: bucket.grant(peer.host, request, limit.hosts.size, nowMs) };
     const { tokens } = response.grant;
     ledger.noteUse(bucket, nowMs);
     if (tokens === 0 || ledger.isDurable(bucket, bucket.fullAt, nowMs)) return response;
@@ -195,8 +195,18 @@ function parseRequests(text: string): readonly TokenRequest[] | undefined {
   }
 }
 
-const isRequest = ({ id, limit, key, needed, prefetch, returned, denied }: TokenRequest): boolean =>
-  [id, needed, prefetch, returned, denied].every(isCount) &&
+const isRequest = ({
+  id,
+  limit,
+  key,
+  needed,
+  prefetch,
+  returned,
+  kept,
+  lease = 0,
+  denied,
+}: TokenRequest): boolean =>
+  [id, needed, prefetch, returned, kept, lease, denied].every(isCount) &&
   typeof limit === "string" &&
   typeof key === "string" &&
   key.length <= KEY_CHARS_MAX &&

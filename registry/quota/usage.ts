@@ -38,7 +38,7 @@ export function usageOf(
     if (found.length === 0 && consumer === "")
       return [{ ...about, consumer: "(unused)", ...figuresOf(undefined, limit, nowMs) }];
     return found
-      .sort((a, b) => b.fullAt - a.fullAt)
+      .sort((a, b) => b.fullAt - b.leased - (a.fullAt - a.leased))
       .slice(0, rowsMax)
       .map((one) => ({ ...about, consumer: nameOf(one), ...figuresOf(one, limit, nowMs) }));
   });
@@ -50,7 +50,10 @@ function figuresOf(
   { burst, tokensPerMs }: DescribedLimit,
   nowMs: number,
 ) {
-  const remaining = Math.min(burst, bucket?.remaining(nowMs) ?? burst);
+  const remaining = Math.min(
+    burst,
+    bucket === undefined ? burst : bucket.remaining(nowMs) + bucket.leased,
+  );
   return {
     used: burst - remaining,
     remaining,

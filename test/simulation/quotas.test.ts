@@ -16,6 +16,7 @@ async function granted(
   const verdicts: Verdict[] = [];
   for (const key of keys) host.request((verdict) => verdicts.push(verdict), key);
   await mesh.pass(1_100);
+  if (verdicts.length < keys.length) await mesh.pass(mesh.timeoutMs);
   expect(verdicts).toHaveLength(keys.length);
   return verdicts.filter((one) => one === "granted").length;
 }
@@ -175,3 +176,88 @@ test("a hostile host cannot use another's limit, mint tokens, or flood the serve
   expect(closed).toEqual([...times(5, "malformed token request"), "too many token requests"]);
   expect(await granted(mesh, host, times(20, ""))).toBe(6);
 });
+
+/** Sends requests evenly through the hosts, and returns the number of each verdict. */
+async function offer(
+  mesh: SimulatedQuotas,
+  hosts: readonly SimulatedHost[],
+  perSecond: number,
+  seconds: number,
+  key = "",
+) {
+  const counts = { granted: 0, denied: 0, unavailable: 0 };
+  let sent = 0;
+  await mesh.pass(seconds * 1_000, (ms) => {
+    while (sent < ((ms + 1) * perSecond) / 1_000)
+      hosts[sent++ % hosts.length]?.request((verdict) => counts[verdict]++, key);
+  });
+  while (counts.granted + counts.denied + counts.unavailable < sent) await mesh.pass(10);
+  return counts;
+}
+const all = (count: number) => ({ granted: count, denied: 0, unavailable: 0 });
+const threeHosts = (mesh: SimulatedQuotas) => ["a", "b", "c"].map((name) => mesh.addHost(name));
+
+test.each([
+  ["", 100, 5],
+  ["a", 100, 5],
+  ["a", 0.1, 30],
+  ["", 10, 0],
+])(
+  "key '%s' of a large budget serves %d requests a second for ten minutes without a server",
+  async (key, perSecond, secondsBefore) => {
+    const mesh = new SimulatedQuotas({ servers: 1 }).setRate(monthly(1_000_000), key !== "");
+    const hosts = threeHosts(mesh);
+    await mesh.pass(1_000);
+    await offer(mesh, hosts, perSecond, secondsBefore, key);
+    mesh.kill();
+    expect(await offer(mesh, hosts, perSecond, 600, key)).toEqual(all(600 * perSecond));
+  },
+);
+
+test("a long outage admits only the leases, and the budget holds across it", async () => {
+  const mesh = new SimulatedQuotas({ servers: 1 }).setRate(monthly(10_000), false);
+  const hosts = threeHosts(mesh);
+  await offer(mesh, hosts, 100, 10);
+  mesh.kill();
+  const during = await offer(mesh, hosts, 100, 60);
+  expect(during.granted).toBeWithin(1_000, 2_000);
+  mesh.start(0);
+  const after = await offer(mesh, hosts, 500, 30);
+  expect(1_000 + during.granted + after.granted).toBeWithin(9_995, 10_001);
+});
+
+test.each(["are idle", "stop"])("hosts that %s return an earlier leader's leases", async (how) => {
+  const mesh = new SimulatedQuotas({ servers: 1 }).setRate(monthly(10_000));
+  const hosts = threeHosts(mesh);
+  await offer(mesh, hosts, 100, 10);
+  for (let crashes = 0; crashes < 2; crashes++) {
+    mesh.kill();
+    mesh.start(0);
+    await mesh.pass(500);
+    if (how === "stop") for (const host of hosts) host.endLeases();
+    await mesh.pass(2_000);
+  }
+  const rest = await offer(mesh, [mesh.addHost("d")], 500, 40);
+  expect(rest.granted).toBeWithin(8_995, 9_001);
+});
+
+for (const [burst, perSeconds, perSecond] of [
+  [10, 1, 2],
+  [1_000, 1, 300],
+  [10, 10, 0.2],
+  [600, 60, 3],
+  [100, 86_400, 1],
+] as const)
+  test.each(["restarted", "killed", "cut_off", "frozen"] as const)(
+    `a leader that is %s costs no request well below a limit of ${burst} in ${perSeconds} s`,
+    async (fault) => {
+      const mesh = new SimulatedQuotas({ servers: fault === "restarted" ? 1 : 3 });
+      const hosts = threeHosts(mesh.setRate({ burst, tokensPerMs: burst / perSeconds / 1_000 }));
+      mesh.clock.after(4_000, () => {
+        if (fault === "restarted" || fault === "killed") mesh.kill();
+        else Object.assign(mesh.leader ?? {}, { state: fault });
+      });
+      if (fault === "restarted") mesh.clock.after(9_000, () => mesh.start(0));
+      expect(await offer(mesh, hosts, perSecond, 30)).toEqual(all(30 * perSecond));
+    },
+  );

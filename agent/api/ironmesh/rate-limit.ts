@@ -138,11 +138,20 @@ const limitFields = fields({
   timeout: duration
     .optional()
     .describe(
-      "Time that a request may wait for a config server before `failureMode` applies. At most 10s. Needs `scope: MESH`. Default 1s.",
+      "Time that a request may wait for a config server before `failureMode` applies. At most 10s. Needs `scope: MESH`. Default 10s, which outlasts a restart or failover of the servers; 1s with ALLOW or `dryRun`.",
     ),
 });
 
 export type LimitSpec = z.infer<typeof limitFields>;
+
+/** True if a mesh-wide limit admits requests while no config server responds. */
+export const failsOpen = ({ failureMode, dryRun }: LimitSpec): boolean =>
+  failureMode === "ALLOW" || dryRun === true;
+
+/** The duration for which a request waits for a config server. */
+export const timeoutOf = (limit: LimitSpec): string =>
+  limit.timeout ?? (failsOpen(limit) ? "1s" : "10s");
+
 type Report = (reason: string, ...path: string[]) => void;
 
 const limit = limitFields.check(
@@ -163,7 +172,7 @@ function checkMeshScope(given: LimitSpec, perMs: number, report: Report): void {
     report(`must be at least ${burstMin} with \`scope: MESH\`: the requests of 100ms`, "burst");
   if ((burst / requests) * perMs > MESH_REFILL_MS_MAX)
     report("must refill within 31 days: raise requests, or lower per or burst");
-  const timeout = parseDuration(given.timeout ?? "1s");
+  const timeout = parseDuration(timeoutOf(given));
   if (timeout.ok && timeout.value > TIMEOUT_MS_MAX) report("must be at most 10s", "timeout");
 }
 

@@ -48,6 +48,14 @@ export class LazyQuotas implements Subsystem {
     this.#client.afterLoad(() => this.#client.value?.configure(limits), this.#onError);
   }
 
+  handOver(): void {
+    void this.stop();
+  }
+
+  stop(): Promise<void> | undefined {
+    return this.#client.value?.endLeases();
+  }
+
   onMessage(thread: ThreadHandle, message: QuotaFromThread): void {
     this.#client.afterLoad(() => this.#client.value?.onMessage(thread, message), this.#onError);
   }

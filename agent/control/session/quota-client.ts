@@ -12,6 +12,7 @@ import type { Transport } from "./server-session.ts";
 /** Longer than a change of the leader. */
 const WARN_AFTER_MS = 5_000;
 const CONNECTED_POLL_MS = 10;
+const RETURN_WAIT_MS = 1_500;
 /** 96 bits, so that a client cannot find a value that shares another client's bucket. */
 const HASH_CHARS = 24;
 
@@ -44,9 +45,15 @@ export class QuotaClient {
   }
 
   configure(limits: readonly RateLimit[]): void {
-    const settings = limits.flatMap(({ name, mesh, requests, perMs }) =>
-      mesh === undefined ? [] : [[name, { ...mesh, tokensPerMs: requests / perMs }] as const],
-    );
+    const settings = limits.flatMap((limit) => {
+      const { name, mesh, requests, perMs, burst } = limit;
+      const isKeyed = Boolean(
+        limit.byIdentity || limit.byAddress || limit.byClaim || limit.byHeader,
+      );
+      return mesh === undefined
+        ? []
+        : [[name, { ...mesh, tokensPerMs: requests / perMs, burst, isKeyed }] as const];
+    });
     this.#tokens.configure(new Map(settings));
   }
 
@@ -54,6 +61,17 @@ export class QuotaClient {
   async untilConnected(outageMaxMs: number): Promise<void> {
     const { link } = this.#tokens;
     while (link.isDown && link.outageMs < outageMaxMs)
+      await new Promise<void>((resolve) => this.#timers.after(CONNECTED_POLL_MS, resolve));
+  }
+
+  /** Resolves when the leader has the leased tokens back, or after RETURN_WAIT_MS. */
+  async endLeases(): Promise<void> {
+    this.#tokens.endLeases();
+    for (
+      let waitedMs = 0;
+      this.#tokens.isPending && waitedMs < RETURN_WAIT_MS;
+      waitedMs += CONNECTED_POLL_MS
+    )
       await new Promise<void>((resolve) => this.#timers.after(CONNECTED_POLL_MS, resolve));
   }
 
@@ -66,7 +84,7 @@ export class QuotaClient {
     if (outageMs < WARN_AFTER_MS) return undefined;
     return {
       code: "quota_unavailable",
-      message: `no config server grants tokens, so mesh-wide rate limits follow their failureMode (${failure})`,
+      message: `no config server grants tokens, so mesh-wide rate limits spend their leases and then follow their failureMode (${failure})`,
       hint: "check that this host can reach every config server, and run `meshctl quota`",
     };
   }

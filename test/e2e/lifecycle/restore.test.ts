@@ -1,6 +1,6 @@
 // Tests real agents with a server that is restored at another address, after their certificates have
 // expired. test/vm/backup.test.ts covers the service and the commands of the docs.
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { readFileSync, rmSync } from "node:fs";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -11,7 +11,7 @@ const can = await canRun("a restored server");
 const LIFETIME_SECONDS = 20;
 const NEW_URL = `https://${ADDRESS.c}:15011`;
 let mesh: Mesh;
-afterAll(() => mesh?.hosts.down());
+afterEach(() => mesh?.hosts.down());
 
 test.skipIf(!can)(
   "agents with expired certificates find a restored server, and hand back their changes",
@@ -66,6 +66,47 @@ test.skipIf(!can)(
       },
       120_000,
     );
+  },
+  300_000,
+);
+
+test.skipIf(!can)(
+  "a large quota is served from its lease without a server, and a small one during the review",
+  async () => {
+    mesh = await Mesh.up();
+    const limit = (name: string, requests: number) =>
+      `{ name: ${name}, scope: MESH, requests: ${requests}, per: 30d, to: [{ operation: { paths: [/${name}] } }] }`;
+    await mesh.apply(
+      `{ apiVersion: ironmesh.dev/v1, kind: RateLimit, metadata: { name: quota }, spec: { limits: [${limit("large", 1_000_000)}, ${limit("small", 100)}] } }`,
+    );
+    const get = async (path: string) => (await mesh.curl(`http://web.default.mesh${path}`)).code;
+    expect([await get("/large"), await get("/small")]).toEqual(["200", "200"]);
+    const [state, key, file] = [
+      mesh.stateOf("server"),
+      mesh.stateOf("key"),
+      mesh.stateOf("backup"),
+    ];
+    const local = (...args: string[]) => mesh.meshctl("server", ...args, "--state-dir", state);
+    await local(
+      "backup",
+      file,
+      "--recipient",
+      (await mesh.meshctl("server", "backup-key", key)).trim(),
+    );
+    await mesh.kill("server");
+    expect(await get("/small")).toBe("503");
+    const { body } = await mesh.curl("-m", "90", "-i", "http://web.default.mesh/large?[1-1000]");
+    expect(body.match(/HTTP\/1.1 200/g)).toHaveLength(1_000);
+    rmSync(state, { recursive: true });
+    await local("restore", file, "--identity", key);
+    execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
+    mesh.startServer();
+    await eventually(
+      "the server grants tokens",
+      async () => (await get("/small")) === "200",
+      30_000,
+    );
+    expect(await local("review")).toMatch(/confirm [0-9a-f]{12}/);
   },
   300_000,
 );

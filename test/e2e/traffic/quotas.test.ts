@@ -60,6 +60,7 @@ test.if(can)("`apply` warns about the calls that an outbound limit cannot see", 
   writeFileSync(file, policy(4, "raw, slow.test"));
   const { stdout, stderr } = await mesh.operate("apply", "--dry-run", "-f", file);
   expect(stdout + stderr).toContain("cannot limit TLS, TCP or UDP calls to raw.default.mesh:9000");
+  expect(stdout + stderr).toContain("no config server is reachable, requests get 503 after 3s");
   expect(stdout + stderr).not.toContain("which is not a service");
 });
 

@@ -26,6 +26,7 @@ export const GREEDY: TokenRequest = {
   needed: 1e9,
   prefetch: 1e9,
   returned: 0,
+  kept: 0,
   denied: 0,
 };
 

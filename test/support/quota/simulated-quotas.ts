@@ -1,5 +1,7 @@
 // The product's quota servers and hosts on a virtual clock. Only the network is simulated. The store
 // is the real SQLite one, with Consul's latency, and shared if there are several servers.
+import { timeoutOf } from "../../../agent/api/ironmesh/rate-limit.ts";
+import { durationMs } from "../../../agent/api/schema/duration.ts";
 import { SeededRandom, type Timers } from "../../../agent/base/clock.ts";
 import { HostTokens } from "../../../agent/quota/host-tokens.ts";
 import type { LinkDeps } from "../../../agent/quota/leader-link.ts";
@@ -25,6 +27,7 @@ interface Node {
 export interface SimulatedHost {
   /** Sends one request through one of two threads. Returns true if it waits. */
   request(onVerdict: (verdict: Verdict) => void, key?: string, client?: string): boolean;
+  endLeases(): void;
 }
 
 export class SimulatedQuotas {
@@ -38,6 +41,8 @@ export class SimulatedQuotas {
   /** Sees each message of a host. */
   onSent: (text: string) => void = () => {};
   roundTripMs = 2;
+  /** Of the hosts that are added later. */
+  timeoutMs = durationMs(timeoutOf({ name: "all", requests: 1 }));
   readonly urls: readonly string[];
   #hasPromises = false;
 
@@ -48,8 +53,8 @@ export class SimulatedQuotas {
     for (let i = 0; i < servers; i++) this.start(i);
   }
 
-  setRate(rate: Rate): this {
-    this.limits = new Map([[LIMIT, { ...rate, isKeyed: true, hosts: this.selected }]]);
+  setRate(rate: Rate, isKeyed = true): this {
+    this.limits = new Map([[LIMIT, { ...rate, isKeyed, hosts: this.selected }]]);
     return this;
   }
 
@@ -128,8 +133,12 @@ export class SimulatedQuotas {
         connect: (...args) => this.connect(name, ...args),
       },
     );
-    const { tokensPerMs = 1 } = this.limits.get(LIMIT) ?? {};
-    tokens.configure(new Map([[LIMIT, { timeoutMs: 1_000, failsOpen: false, tokensPerMs }]]));
+    const { tokensPerMs = 1, burst = 1, isKeyed = true } = this.limits.get(LIMIT) ?? {};
+    tokens.configure(
+      new Map([
+        [LIMIT, { timeoutMs: this.timeoutMs, failsOpen: false, tokensPerMs, burst, isKeyed }],
+      ]),
+    );
     const threads = [0, 1].map(() => {
       const thread: ThreadTokens = new ThreadTokens((message) =>
         clock.after(THREAD_MS, () =>
@@ -141,6 +150,7 @@ export class SimulatedQuotas {
       return thread;
     });
     return {
+      endLeases: () => tokens.endLeases(),
       request(onVerdict, key = "", client = "client") {
         const thread = threads[random.int32() & 1] as ThreadTokens;
         const verdict = thread.take(LIMIT, key);

@@ -2,6 +2,7 @@
 // name. All of them apply and none overrides another, because each author relies on their limit.
 
 import type { LimitSpec, RateLimitSpec } from "../../../api/ironmesh/rate-limit.ts";
+import { failsOpen, timeoutOf } from "../../../api/ironmesh/rate-limit.ts";
 import { durationMs, parsePeriod } from "../../../api/schema/duration.ts";
 import { matchesOperations } from "../../authz/authorize.ts";
 import type { RateLimit } from "../../local-workload.ts";
@@ -99,8 +100,8 @@ function compileLimit(
     ...(limit.responseHeaders && !limit.dryRun && { hasResponseHeaders: true }),
     ...(scope === "MESH" && {
       mesh: {
-        timeoutMs: durationMs(limit.timeout ?? "1s"),
-        failsOpen: limit.failureMode === "ALLOW" || limit.dryRun === true,
+        timeoutMs: durationMs(timeoutOf(limit)),
+        failsOpen: failsOpen(limit),
         costHeader: limit.cost?.responseHeader.toLowerCase(),
       },
     }),
