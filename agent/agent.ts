@@ -158,7 +158,10 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     onScaledDown: () => memoryTrimmer.soon(), // frees the thread's leftovers on this heap
     onHostLost: (lost) => pool.markUnreachable(lost),
     onHeartbeatEvent: (event) => pool.onHeartbeatEvent(event),
-    onHostChanged: () => host.onChanged(),
+    onHostChanged: () => {
+      host.onChanged();
+      control()?.addresses.check();
+    },
     onServing: (epoch, version) => activator.onServing(epoch, version),
     onMoving: (thread, message) => upgrade.moves.onMessage(thread, message),
     onQuota: ({ handle }, message) => quotas.onMessage(handle, message),

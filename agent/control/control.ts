@@ -96,6 +96,7 @@ export interface ControlDeps {
 }
 
 export interface Control {
+  readonly addresses: Pick<OwnAddresses, "check">;
   readonly host: HostState;
   readonly identities: CertificateRenewer;
   readonly applier: ConfigApplier;
@@ -280,6 +281,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       updateRoots,
     }),
     client,
+    addresses,
     trust,
     stop: async () => {
       isStopped = true;

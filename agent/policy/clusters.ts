@@ -197,9 +197,9 @@ export interface Endpoint {
   /** `ADDRESS:PORT`, for logs and pools. */
   readonly id: string;
   readonly address: string;
-  /** Other addresses of its host. Traffic to them is sent to `address`. */
+  /** Other addresses at which clients require its identity. They may have moved to a replica. */
   readonly otherAddresses?: readonly string[] | undefined;
-  /** Those of its addresses at which another program holds the port. */
+  /** Those of its addresses at which another program or host has the port. */
   readonly conflictAddresses?: readonly string[] | undefined;
   readonly port: number;
   readonly weight: number;
@@ -234,7 +234,12 @@ export const addressesOf = (
   // In this host's network, the same address may belong to another machine.
   if (mesh?.gateways !== undefined) return [];
   return owner === host.name
-    ? [address, ...otherAddresses]
+    ? [
+        address,
+        ...otherAddresses.filter(
+          (other) => host.addresses.includes(other) || !conflictAddresses.includes(other),
+        ),
+      ]
     : [address, ...otherAddresses.filter((one) => !host.addresses.includes(one))].filter(
         (one) => !conflictAddresses.includes(one),
       );

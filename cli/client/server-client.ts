@@ -247,6 +247,10 @@ export class ServerClient {
     return this.#call("POST", `/v1/hosts/${encodeURIComponent(host)}/settings`, request);
   }
 
+  forgetAddress(address: string): Promise<unknown> {
+    return this.#call("DELETE", `/v1/host-addresses/${encodeURIComponent(address)}`);
+  }
+
   pruneHosts(): Promise<PruneResponse> {
     return this.#call("DELETE", "/v1/overdue-hosts");
   }

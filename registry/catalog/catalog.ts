@@ -4,11 +4,18 @@
 
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
+import type {
+  AddressClaim,
+  CatalogEndpoint,
+  CatalogService,
+} from "../../agent/api/session/session.ts";
 import type { Problem, Result } from "../../agent/base/result.ts";
 import type { Reservation } from "./virtual-addresses.ts";
 
 /** A joined host and its grant. */
+export const claimOf = ({ claims }: CatalogHost, address: string): AddressClaim | undefined =>
+  claims?.find((claim) => claim.address === address);
+
 export interface CatalogHost {
   readonly name: string;
   /** `NAMESPACE/ACCOUNT` */
@@ -16,6 +23,7 @@ export interface CatalogHost {
   readonly addresses: readonly string[];
   /** See HostRecord. */
   readonly portConflicts?: readonly string[];
+  readonly claims?: readonly AddressClaim[];
   readonly ready?: readonly string[];
   readonly joinedAtMs?: number;
 }

@@ -12,8 +12,10 @@ import {
   type CatalogService,
   UNIT_BYTES_MAX,
 } from "../../agent/api/session/session.ts";
+import { addTo } from "../../agent/base/add-to.ts";
 import { parseListenAddress } from "../../agent/base/net/listen-address.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
+import { type WorkloadPort, withAddressOwners, withUnreadyAddresses } from "./address-owners.ts";
 import type { Catalog, CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
 import { addDiscovered } from "./discovered.ts";
 import type { Draft, Gathered } from "./draft.ts";
@@ -146,12 +148,16 @@ const serviceOf = (draft: Draft, index: number | undefined): CatalogService => (
 });
 
 function gather(input: CatalogInput): Gathered {
-  const hosts = new Map(withoutShared(input.hosts).map((host) => [host.name, host]));
   // Workloads come first, so that their port protocol takes precedence over a ServiceEntry's.
   const workloads = input.resources.filter(({ kind }) => kind === "Workload");
   const networks = networksOfHosts(workloads);
   const { unready = new Set<string>() } = input;
   const gathered: Gathered = { drafts: new Map(), errors: [], warnings: [], networks, unready };
+  const hosts = withAddressOwners(
+    input.hosts,
+    declaredPorts(gathered, workloads),
+    gathered.warnings,
+  );
   for (const document of workloads) addWorkload(gathered, document, hosts);
   if ([...gathered.drafts.values()].some(({ isHeadless }) => isHeadless))
     for (const document of workloads) warnAboutMixedHeadless(gathered, document);
@@ -165,18 +171,29 @@ function gather(input: CatalogInput): Gathered {
   return gathered;
 }
 
-/**
- * Drops addresses that several hosts share, for example behind one NAT. A host's first address is
- * always retained.
- */
-function withoutShared(hosts: readonly CatalogHost[]): readonly CatalogHost[] {
-  const uses = new Map<string, number>();
-  for (const { addresses } of hosts)
-    for (const address of addresses) uses.set(address, (uses.get(address) ?? 0) + 1);
-  return hosts.map((host) => {
-    const addresses = host.addresses.filter((address, i) => i === 0 || uses.get(address) === 1);
-    return addresses.length === host.addresses.length ? host : { ...host, addresses };
-  });
+/** Returns a lookup of the ports on a host. Few meshes share an address, so the index is lazy. */
+function declaredPorts(gathered: Gathered, workloads: readonly ResourceDocument[]) {
+  const byHost = new Map<string, ResourceDocument[]>();
+  return (host: CatalogHost): readonly WorkloadPort[] => {
+    if (byHost.size === 0)
+      for (const document of workloads)
+        for (const name of readWorkload(document).hosts) addTo(byHost, name, document);
+    return (byHost.get(host.name) ?? []).flatMap((document) => {
+      const [{ namespace }, spec] = [document.metadata, readWorkload(document)];
+      const account = `${namespace}/${spec.serviceAccount}`;
+      if (noEndpointReason(host, host.name, account) !== undefined) return [];
+      return (spec.services ?? []).flatMap(({ name, ports, headless }) =>
+        ports.map((port) => ({
+          port: port.targetPort ?? port.port,
+          isUdp: isUdpPort(port),
+          service: serviceHostOf(name, namespace),
+          account,
+          document: titleOf(document),
+          isReady: headless === true || isReady(document, spec, host, gathered),
+        })),
+      );
+    });
+  };
 }
 
 /** A Workload's cached part of the catalog, with all inputs other than the document. */
@@ -253,12 +270,13 @@ function placementOf(
     return false;
   });
   const ready = placed.filter((name) => isReady(document, spec, hosts.get(name), gathered));
+  const readyHosts = withUnreadyAddresses(hosts, placed, ready);
   // The members of a headless service must find each other before any of them is ready.
   const endpoints = (spec.services ?? []).map(({ ports, headless }) =>
     endpointsOn(
       document,
       headless === true ? placed : ready,
-      hosts,
+      headless === true ? hosts : readyHosts,
       ports.map((port) => ({ ...port, number: port.port })),
     ),
   );

@@ -76,29 +76,6 @@ export const setHostAddress = (name: string, address: string): ComputeHosts =>
     return { putHosts: [{ ...host, addresses }], actions: [`host ${name} is at ${address}`] };
   });
 
-/** Sets the host's additional addresses, and the declared ports that other programs have bound. */
-export const setOtherAddresses = (
-  name: string,
-  others: readonly string[],
-  portConflicts: readonly string[],
-): ComputeHosts =>
-  changing(name, (host) => {
-    const [first] = host.addresses;
-    if (first === undefined) return NOTHING;
-    const addresses = [...new Set([first, ...others])];
-    const actions = [
-      ...(addresses.join() === host.addresses.join()
-        ? []
-        : [`host ${name} is also at ${others.join(", ") || "no other"}`]),
-      ...(portConflicts.join() === (host.portConflicts ?? []).join()
-        ? []
-        : [`host ${name} has other programs at ${portConflicts.join(", ") || "no declared port"}`]),
-    ];
-    return actions.length === 0
-      ? NOTHING
-      : { putHosts: [{ ...host, addresses, portConflicts }], actions };
-  });
-
 /** Sets which of the host's workloads with a probe are ready. */
 export const setReadyWorkloads = (name: string, ready: readonly string[]): ComputeHosts =>
   changing(name, (host) => {

@@ -76,8 +76,8 @@ const POLLS: Budget = { burst: 100, refillMs: 50 };
 const READINGS: Budget = { burst: 1, refillMs: 3_600_000 };
 /** New sessions. Each starts by sending all configuration that the agent lacks. */
 export const SESSIONS: Budget = { burst: 30, refillMs: 2_000 };
-/** Address changes. Each creates a version that every agent receives. */
-export const ADDRESSES: Budget = { burst: 8, refillMs: 120_000 };
+/** Changes of other addresses, each of which creates a version. A floating address follows readiness. */
+export const ADDRESSES: Budget = { burst: 30, refillMs: 10_000 };
 /**
  * Readiness changes, each of which also creates a version. A flapping app soon stays unready until
  * this limit refills.

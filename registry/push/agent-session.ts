@@ -318,7 +318,11 @@ export class AgentSession {
    */
   #isNeeded({ epoch, version }: Position): boolean {
     const record = this.#deps.recordOf(this.host);
-    const fingerprint = `${record?.addresses} ${record?.serviceAccounts}`;
+    const fingerprint = JSON.stringify([
+      record?.addresses,
+      record?.claims,
+      record?.serviceAccounts,
+    ]);
     const isOwed = this.#isVersionOwed || this.#nack !== undefined;
     const hasMoved = fingerprint !== this.#hostFingerprint;
     this.#hostFingerprint = fingerprint;

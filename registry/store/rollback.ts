@@ -46,7 +46,13 @@ export class Receipts {
   }
 
   issue({ epoch, version }: Position, digest: string, record: HostRecord): string {
-    const { step: _step, ready: _ready, portConflicts: _conflicts, ...host } = record;
+    const {
+      step: _step,
+      ready: _ready,
+      portConflicts: _conflicts,
+      claims: _claims,
+      ...host
+    } = record;
     return this.#sealer.seal(RECEIPT, JSON.stringify({ epoch, version, digest, host }));
   }
 

@@ -13,6 +13,7 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
 import type { Revocation } from "../../agent/api/session/revocations.ts";
+import type { AddressClaim } from "../../agent/api/session/session.ts";
 import type { ChangeScope } from "../../agent/api/staging/stage-report.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import type { AuditDetail, AuditSearch } from "./audit/reader.ts";
@@ -78,6 +79,8 @@ export interface HostRecord extends HostSettings {
   readonly addresses: readonly string[];
   /** True if an operator specified the addresses. Observed addresses then do not replace them. */
   readonly areAddressesPinned: boolean;
+  /** The other addresses that the host has, or had. Absent: none. */
+  readonly claims?: readonly AddressClaim[];
   /**
    * Port conflicts that the agent reports: listen addresses of programs that are not its workloads
    * (agent/base/net/listen-address.ts). Absent: none. They can only remove endpoints from the host.
@@ -557,6 +560,7 @@ function hostOfSingleUse(
     ...settingsOf(token, before),
     ...(use.joinKey === undefined ? {} : { joinKey: use.joinKey }),
     memberSinceMs: before?.memberSinceMs ?? memberSince(use.atMs),
+    ...(before?.claims && { claims: before.claims }),
     ...(before?.grantGenerations && { grantGenerations: before.grantGenerations }),
     ...(before?.minIssuedAtMs === undefined
       ? {}

@@ -58,6 +58,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "POST /v1/hosts/:name/grants": "admin",
   "POST /v1/hosts/:name/settings": "admin",
   "DELETE /v1/overdue-hosts": "admin",
+  "DELETE /v1/host-addresses/:address": "admin",
   "POST /v1/tokens": "admin",
   "DELETE /v1/tokens/:id": "admin",
   "PUT /v1/secrets/:name": "admin",

@@ -177,6 +177,8 @@ export interface HostsResponse {
 }
 export interface HostView {
   readonly name: string;
+  /** The proven addresses besides the primary one. Members also require mTLS at those no longer held. */
+  readonly otherAddresses?: readonly { readonly address: string; readonly isHeld: boolean }[];
   readonly labels: { readonly [name: string]: string };
   /** `NAMESPACE/NAME` of the Workloads that name or select the host. */
   readonly workloads: readonly string[];

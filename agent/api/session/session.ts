@@ -51,6 +51,16 @@ export const PROCESS_HEADER = "ironmesh-process";
 /** Maximum number of port conflicts that one host reports. */
 export const PORT_CONFLICTS_MAX = 256;
 
+/** A host has proven that it receives an address's packets (ADR 137). */
+export interface AddressClaim {
+  readonly address: string;
+  /** The positions of the host's first and latest proof, among all hosts' proofs of this address. */
+  readonly firstProof: number;
+  readonly lastProof: number;
+  /** False once the host has reported that the address is gone. */
+  readonly isHeld: boolean;
+}
+
 /** POST /v1/addresses, from each address of the host that others may dial. */
 export interface AddressesRequest {
   /** All addresses of the host. */
@@ -181,10 +191,10 @@ export interface CatalogEndpoint {
   readonly ports: readonly EndpointPort[];
   /** False for endpoints without an agent (WorkloadEntry): dialled in plaintext. */
   readonly hasAgent: boolean;
-  /** Further verified addresses of the same host. */
+  /** Further addresses that the host has or had, and those of the Workload's unready hosts. */
   readonly otherAddresses?: readonly string[];
   /**
-   * Port conflicts: those of these addresses and ports that another program on the host holds
+   * Port conflicts: those of these addresses and ports that another program or host has
    * (agent/base/net/listen-address.ts).
    */
   readonly portConflicts?: readonly string[];

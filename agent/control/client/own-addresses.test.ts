@@ -6,32 +6,67 @@ import { SILENT_LOG } from "../../base/log.ts";
 import { err, ok } from "../../base/result.ts";
 import { OwnAddresses, POLL_INTERVAL_MS } from "./own-addresses.ts";
 
-test("the agent calls the server once from each address, and retries while the server is unreachable", async () => {
+const [PRIMARY, BRIDGE, FLOATING] = ["10.0.0.1", "172.17.0.1", "10.0.0.100"];
+
+/** Requests from BRIDGE wait for `bridge`. */
+function world(...addresses: string[]) {
   const clock = new VirtualClock();
-  const all = ["10.0.0.1", "fd00::1"];
-  const calls: string[] = [];
-  let isUnreachable = true;
+  const host = { addresses, isServerUp: true, bridge: Promise.withResolvers<void>() };
+  const received: string[] = [];
   const own = new OwnAddresses({
     timers: clock,
     log: SILENT_LOG,
-    hostAddresses: () => all,
+    hostAddresses: () => host.addresses,
     portConflicts: () => [],
-    clientFrom: (address) => ({
+    clientFrom: (source = "any") => ({
       post: async () => {
-        calls.push(address);
-        return isUnreachable ? err({ is: "unreachable", reason: "away" } as const) : ok({});
+        if (source === BRIDGE) await host.bridge.promise;
+        return host.isServerUp
+          ? ok(received.push(source))
+          : err({ is: "unreachable", reason: "away" } as const);
       },
     }),
   });
-  const poll = async (): Promise<string[]> => {
-    clock.pass(POLL_INTERVAL_MS);
-    for (let i = 0; i < 30; i++) await Promise.resolve();
-    return calls.splice(0);
+  /** Returns the sources of the requests that the server has received. */
+  const pass = async (ms: number): Promise<string[]> => {
+    for (let passedMs = 0; passedMs <= ms; passedMs += 250) {
+      if (passedMs > 0) clock.pass(250);
+      for (let i = 0; i < 10; i++) await Promise.resolve();
+    }
+    return received.splice(0);
+  };
+  const change = (...now: string[]): Promise<string[]> => {
+    host.addresses = now;
+    own.check();
+    return pass(0);
   };
   own.start();
-  expect([await poll(), await poll()]).toEqual([all, all]);
-  isUnreachable = false;
-  expect([await poll(), await poll()]).toEqual([all, []]);
+  return { host, pass, change };
+}
+
+test("the agent calls the server once from each address, soon after the server is back", async () => {
+  const { host, pass } = world(PRIMARY, FLOATING);
+  host.isServerUp = false;
+  await pass(100_000);
+  host.isServerUp = true;
+  expect([await pass(POLL_INTERVAL_MS), await pass(100_000)]).toEqual([
+    ["any", PRIMARY, FLOATING],
+    [],
+  ]);
+});
+
+test("a host that drops back to one address reports that at once", async () => {
+  const { change } = world();
+  await change(PRIMARY, FLOATING);
+  expect([await change(PRIMARY), await change(PRIMARY)]).toEqual([["any"], []]);
+});
+
+test("a slow request neither delays a new address nor undoes it", async () => {
+  const { host, pass, change } = world();
+  await change(BRIDGE, PRIMARY);
+  expect(await change(BRIDGE, PRIMARY, FLOATING)).toEqual([FLOATING, "any"]);
+  host.bridge.resolve();
+  expect(await pass(0)).toEqual([BRIDGE, FLOATING, "any"]);
 });
 
 test("a host with too many addresses reports only the first ones", async () => {

@@ -1,6 +1,6 @@
 // Reports this host's addresses and port conflicts to the config server. The server accepts an
 // address when a request with the host's certificate comes from it, so the agent sends one request
-// from each. Other agents then send traffic to all of them.
+// from each. The requests are independent, because some addresses never reach the server.
 import {
   ADDRESSES_MAX,
   type AddressesRequest,
@@ -12,10 +12,10 @@ import { parseListenAddress } from "../../base/net/listen-address.ts";
 import type { ServerClient } from "./server-client.ts";
 
 export const POLL_INTERVAL_MS = 5_000;
-/**
- * Polls between retries for an address that cannot reach the server, such as a container bridge's.
- */
-const RETRY_POLLS = 120;
+/** A new address may not work until its neighbours have learned it. Each retry doubles the delay. */
+const RETRY_MS_MIN = 250;
+/** Everything is reported again after this many polls, in case the server's store was restored. */
+const REPEAT_POLLS = 120;
 
 export interface OwnAddressesDeps {
   readonly timers: Timers;
@@ -23,16 +23,19 @@ export interface OwnAddressesDeps {
   hostAddresses(): readonly string[];
   /** Workload ports that another program has bound. See AddressesRequest. */
   portConflicts(): readonly string[];
-  /** Returns a client that connects from that address. */
-  clientFrom(localAddress: string): ServerClient;
+  /** Returns a client that connects from that address. Undefined: the kernel selects it. */
+  clientFrom(localAddress: string | undefined): ServerClient;
 }
+
+const NOTHING: AddressesRequest = { addresses: [] };
 
 export class OwnAddresses {
   readonly #deps: OwnAddressesDeps;
-  #reported = "";
+  #current = NOTHING;
+  /** The unfinished reports, by source address. */
+  readonly #pending = new Map<string | undefined, { retry?: Timer }>();
   #polls = 0;
-  /** True if the server may still have port conflicts on record. */
-  #hasPortConflicts = true;
+  /** Undefined while stopped. */
   #timer: Timer | undefined;
 
   constructor(deps: OwnAddressesDeps) {
@@ -41,46 +44,79 @@ export class OwnAddresses {
 
   /** Call once the server is available. */
   start(): void {
-    this.stop();
-    this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => void this.#poll());
+    this.#timer?.cancel();
+    this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => {
+      const { addresses, portConflicts = [] } = this.#current;
+      if (++this.#polls % REPEAT_POLLS === 0 && addresses.length + portConflicts.length > 1)
+        this.#reset();
+      this.start();
+      this.check();
+    });
   }
 
   stop(): void {
     this.#timer?.cancel();
     this.#timer = undefined;
+    this.#reset();
   }
 
-  async #poll(): Promise<void> {
-    const timer = this.#timer;
+  /** Reports any change. Call it when the kernel reports a change of the host's network. */
+  check(): void {
+    if (this.#timer === undefined) return;
     const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX);
     const portConflicts = this.#deps
       .portConflicts()
       .filter((conflict) => addresses.includes(parseListenAddress(conflict).address))
       .slice(0, PORT_CONFLICTS_MAX);
-    const text = [...addresses, ...portConflicts].join();
-    if (text !== this.#reported || this.#polls++ >= RETRY_POLLS) {
-      this.#polls = 0;
-      const isAsKnown =
-        addresses.length < 2 && portConflicts.length === 0 && !this.#hasPortConflicts;
-      const isReported = isAsKnown || (await this.#report({ addresses, portConflicts }));
-      this.#hasPortConflicts = portConflicts.length > 0 || !isReported;
-      this.#reported = isReported ? text : "";
-    }
-    if (this.#timer === timer) this.start(); // unless it was stopped meanwhile
+    const [before, now] = [this.#current, { addresses, portConflicts }];
+    if (JSON.stringify(now) === JSON.stringify(before)) return;
+    this.#current = now;
+    for (const address of before.addresses) if (!addresses.includes(address)) this.#cancel(address);
+    this.#reportFrom(addresses.filter((address) => !before.addresses.includes(address)));
   }
 
-  /** Resolves to false if no address reached the server, which means that it is unavailable. */
-  async #report(body: AddressesRequest): Promise<boolean> {
-    let isReached = false;
-    for (const address of body.addresses) {
-      const response = await this.#deps.clientFrom(address).post("/v1/addresses", body);
-      if (response.ok) isReached = true;
-      else
-        this.#deps.log.debug("cannot reach the config server from a local address", {
-          address,
-          reason: "reason" in response.error ? response.error.reason : response.error.message,
-        });
+  #reportFrom(addresses: readonly string[]): void {
+    // The kernel selects a host's only address by itself.
+    const sources = this.#current.addresses.length > 1 ? addresses : [];
+    for (const source of [...sources, undefined]) void this.#report(source);
+  }
+
+  async #report(source: string | undefined, retryMs = RETRY_MS_MIN): Promise<void> {
+    const body = this.#current;
+    const attempt: { retry?: Timer } = {};
+    this.#cancel(source);
+    this.#pending.set(source, attempt);
+    const response = await this.#deps.clientFrom(source).post("/v1/addresses", body);
+    if (this.#timer === undefined) return;
+    // An outdated list may have arrived after a newer one, and released the addresses that it lacks.
+    if (response.ok && body !== this.#current)
+      this.#reportFrom(
+        this.#current.addresses.filter((address) => !body.addresses.includes(address)),
+      );
+    if (this.#pending.get(source) !== attempt) return;
+    if (response.ok) {
+      this.#pending.delete(source);
+      const isServerBack = source === undefined && retryMs > RETRY_MS_MIN;
+      if (isServerBack) for (const other of [...this.#pending.keys()]) void this.#report(other);
+      return;
     }
-    return isReached;
+    const { error } = response;
+    this.#deps.log.debug("cannot report this host's addresses to the config server", {
+      source,
+      reason: "reason" in error ? error.reason : error.message,
+    });
+    const nextMs = source === undefined ? Math.min(POLL_INTERVAL_MS, 2 * retryMs) : 2 * retryMs;
+    const waitMs = error.is === "too_soon" ? error.retryAfterMs : retryMs;
+    attempt.retry = this.#deps.timers.after(waitMs, () => void this.#report(source, nextMs));
+  }
+
+  #cancel(source: string | undefined): void {
+    this.#pending.get(source)?.retry?.cancel();
+    this.#pending.delete(source);
+  }
+
+  #reset(): void {
+    this.#current = NOTHING;
+    for (const source of this.#pending.keys()) this.#cancel(source);
   }
 }

@@ -46,6 +46,14 @@ export class AppDials {
 
   /** Returns undefined if no source address works, so the app cannot be dialled now. */
   from(caller: string, port: number, app: string, mark = APP_MARK): DialFrom | undefined {
+    const from = this.#source(caller, port, app, mark);
+    // APP_MARK keeps a connection on this host. Any other would follow an address that has moved.
+    const staysLocal =
+      from?.mark === APP_MARK || isLoopback(app) || isLocalAddress(this.#loop, app);
+    return staysLocal ? from : undefined;
+  }
+
+  #source(caller: string, port: number, app: string, mark: number): DialFrom | undefined {
     const nowMs = this.#loop.nowMs();
     if (nowMs - this.#refreshedMs > KNOWN_FOR_MS) this.#refresh(nowMs);
     const family = isIpv6Text(app) ? "ip6" : "ip";

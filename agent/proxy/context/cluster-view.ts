@@ -155,7 +155,7 @@ function targetsOf(
   for (const index of cluster.endpoints) {
     const endpoint = withLocalPolicy(mesh, namedAs(mesh.snapshot.endpoints[index], variant?.host));
     if (endpoint === undefined || (only !== undefined && endpoint.id !== only.id)) continue;
-    if (only !== undefined) targets.push(targetOf({ ...endpoint, ...only }, by));
+    if (only !== undefined) targets.push(targetOf(atOtherAddress(endpoint, only.address), by));
     else if (endpoint.lookup === undefined) targets.push(targetOf(endpoint, by));
     else {
       names.add(endpoint.address);
@@ -164,6 +164,13 @@ function targetsOf(
   }
   return { targets, names: [...names] };
 }
+
+/** The address may have moved to another host, so its calls show nothing about this host's health. */
+const atOtherAddress = (endpoint: Endpoint, address: string): Endpoint => ({
+  ...endpoint,
+  address,
+  slots: { ...endpoint.slots, hostHealth: undefined },
+});
 
 /**
  * Replaces the address of a wildcard endpoint with the host name that the request names. Returns

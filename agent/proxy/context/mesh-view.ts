@@ -201,10 +201,10 @@ export class MeshView {
     return at !== undefined && this.isOwnAddress(address) && !isVirtual(address) ? at : undefined;
   }
 
-  /** True if the kernel would deliver to this host. */
+  /** True if the kernel would deliver to this host. The snapshot's other addresses may have moved. */
   isOwnAddress(address: string): boolean {
     return (
-      this.snapshot.host.addresses.includes(address) || this.#clusterCache.isLocalAddress(address)
+      this.snapshot.host.addresses[0] === address || this.#clusterCache.isLocalAddress(address)
     );
   }
 

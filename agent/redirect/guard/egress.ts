@@ -45,6 +45,11 @@ export const restartGraceCommands = (table: string): string[] =>
  * because a closed socket's last packets have no owner.
  */
 const DIRECT_LABEL = 100;
+/**
+ * Conntrack label on the agent's connections within this host. When their destination address moves
+ * to another host, the kernel routes their plaintext there. A drop lets them continue if it returns.
+ */
+const LOCAL_LABEL = 101;
 
 export const passOlder = (rule: MakeRule): string[] =>
   FAMILIES.map((ip) => rule(`${connectionKey(ip)} @older_${ip} return`, "older connections"));
@@ -79,9 +84,11 @@ export function egressChains({ guard, backend }: RedirectPlan, rule: MakeRule): 
   const unlist = FAMILIES.map((ip) =>
     rule(`${OPENS} delete @older_${ip} { ${connectionKey(ip)} }`, "ports reused"),
   );
+  const labelLocal = rule(`oif "lo" meta skuid ${guard.agentUid} ct label set ${LOCAL_LABEL}`, "");
   return [
     unlistedChain(rule),
     chain("direct_local", [
+      rule(`ct label ${LOCAL_LABEL} drop`, "the address has left this host"),
       rule(`meta skuid ${guard.agentUid} ${allow}`, "the agent itself"),
       ...exceptions,
       rule("goto unlisted", ""),
@@ -98,7 +105,7 @@ export function egressChains({ guard, backend }: RedirectPlan, rule: MakeRule): 
       ...(backend === "nft" ? [] : [rule("meta l4proto udp return", "only nft redirects them")]),
       ...toMesh("goto direct_containers"),
     ]),
-    chain("unlist_out", unlist, nat("output")),
+    chain("unlist_out", [...unlist, labelLocal], nat("output")),
     chain("unlist_in", [rule("iifname != @bridges return", ""), ...unlist], nat("prerouting")),
   ];
 }

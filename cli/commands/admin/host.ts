@@ -61,6 +61,7 @@ export const addHost: AddCommand = (program, cli) => {
     .action((name: string, options: SetOptions) => setHost(cli, name, options));
   examples(withServer(withOutput(set)), "meshctl host set vm1 --label role=web --remove-after 1h");
   addRemove(host, cli);
+  addForgetAddress(host, cli);
   const prune = host
     .command("prune")
     .summary("remove all hosts that are past their removal time")
@@ -91,6 +92,21 @@ const addRemove: AddCommand = (host, cli) => {
     .argument("<host>", "name of the host")
     .action((name: string, options: Options) => removeHost(cli, name, options));
   examples(withServer(withOutput(command)), "meshctl host remove vm1");
+};
+
+const addForgetAddress: AddCommand = (host, cli) => {
+  const command = host
+    .command("forget-address")
+    .summary("stop requiring mTLS at an address that was reassigned")
+    .description(
+      "Members keep requiring a workload's identity at an address that its host has lost, because the address may be floating. Run this after you give the address to another service, or to a machine without an agent. Members then send plaintext to it, until a host reports it again.",
+    )
+    .argument("<address>", "an IP address that is not a host's primary address")
+    .action(async (address: string, options: ServerOptions) => {
+      await clientOf(cli, options).forgetAddress(address);
+      cli.terminal.err(`forgot address ${clean(address)}`);
+    });
+  examples(withServer(command), "meshctl host forget-address 10.0.0.100");
 };
 
 const tableOf = (hosts: readonly HostView[]): Table => ({

@@ -23,14 +23,14 @@ import { ROOTS_PATH, type RootsResponse } from "../../../agent/api/session/trust
 import type { Clock, Timers } from "../../../agent/base/clock.ts";
 import { BACKDATE_MS } from "../../../agent/base/clock.ts";
 import type { Log } from "../../../agent/base/log.ts";
-import { parseListenAddress } from "../../../agent/base/net/listen-address.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 import type { CertificateLog } from "../../audit/certificate-log.ts";
 import { caWarningsOf } from "../../ca/ca-expiry.ts";
 import type { Issued, IssueRefusal, Issuer } from "../../ca/issuer.ts";
 import { membershipIdOf } from "../../ca/membership-serial.ts";
 import { hashOfSecret } from "../../ca/secrets.ts";
-import { setOtherAddresses, setReadyWorkloads } from "../../changes/host-changes.ts";
+import { reportAddresses } from "../../changes/addresses/claims.ts";
+import { setReadyWorkloads } from "../../changes/host-changes.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import type { Refusal } from "../../changes/plan/change.ts";
 import type { JoinBatches } from "../../controllers/join-batches.ts";
@@ -45,7 +45,6 @@ import { type Returning, type ReturningLimits, returningHost } from "../expired-
 import { hostOf, NOT_A_MEMBER } from "../host-of.ts";
 import { HostReturns } from "../host-returns.ts";
 import type { Limits } from "../limits.ts";
-import { otherAddresses } from "../other-addresses.ts";
 import type { Bindings, Peer } from "../peer.ts";
 import { senderOfReport } from "../report-sender.ts";
 import { type FormerRootDeps, joinKeyOf, underFormerRoot } from "../rotation/former-root.ts";
@@ -161,22 +160,16 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       const { host, body } = report.value;
       const { name, addresses } = host;
       const { remoteAddress } = c.env;
-      const others = otherAddresses(host, body.addresses, {
-        remoteAddress,
-        isHere: deps.hostAddresses().includes(remoteAddress ?? ""),
-      });
-      const [first = ""] = addresses;
-      const own = new Set([first, ...others]);
-      const taken = (body.portConflicts ?? [])
-        .filter((conflict) => own.has(parseListenAddress(conflict).address))
-        .sort();
-      const previousConflicts = host.portConflicts ?? [];
-      if (others.join() === addresses.slice(1).join() && taken.join() === previousConflicts.join())
-        return c.json({ addresses } satisfies AddressesResponse);
+      const isHere = deps.hostAddresses().includes(remoteAddress ?? "");
+      const compute = reportAddresses(name, { ...body, remoteAddress, isHere });
+      const [changed] =
+        compute([host, ...(hub.latest?.hosts ?? []).filter((other) => other.name !== name)])
+          ?.putHosts ?? [];
+      if (changed === undefined) return c.json({ addresses } satisfies AddressesResponse);
       const waitMs = deps.limits.addresses(name, remoteAddress);
       if (waitMs > 0) return tooSoon(c, waitMs, `${name} keeps changing its addresses`);
-      const stored = await mesh.report(name, setOtherAddresses(name, others, taken));
-      return unlessLost(c, stored, { addresses: [first, ...others] } satisfies AddressesResponse);
+      const stored = await mesh.report(name, compute);
+      return unlessLost(c, stored, { addresses: changed.addresses } satisfies AddressesResponse);
     })
     .post("/v1/readiness", bounded(BODY_BYTES_MAX), async (c) => {
       const report = await readReport(c, deps, readinessBody);

@@ -1,5 +1,4 @@
-// API routes for hosts' labels and removal times. They are for operators only, so a host cannot
-// change either.
+// API routes for hosts' labels, removal times and addresses. They are for operators only.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type {
@@ -11,6 +10,8 @@ import type {
 } from "../../../agent/api/operator/operator-api.ts";
 import { readWorkload } from "../../../agent/api/resource.ts";
 import { labels as anyLabels } from "../../../agent/api/schema/schema-parts.ts";
+import { advertisableAddress } from "../../catalog/addresses.ts";
+import { forgetAddress } from "../../changes/addresses/claims.ts";
 import { configureHost } from "../../changes/host-changes.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import type { AbsentHosts } from "../../controllers/absent-hosts.ts";
@@ -55,9 +56,31 @@ export function hostRoutes(deps: HostRoutesDeps) {
     .post("/v1/hosts/:name/settings", bounded(BODY_BYTES_MAX), (c) =>
       configure(c, c.req.param("name"), deps),
     )
+    .delete("/v1/host-addresses/:address", (c) => forget(c, c.req.param("address"), deps))
     .delete("/v1/overdue-hosts", async (c) =>
       c.json({ removed: await deps.absent.prune(c.get("operator")) } satisfies PruneResponse),
     );
+}
+
+async function forget(
+  c: Context<OperatorEnv>,
+  address: string,
+  { mesh }: HostRoutesDeps,
+): Promise<Response> {
+  const stored = await mesh.changeHosts(
+    c.get("operator"),
+    forgetAddress(advertisableAddress(address) ?? address),
+  );
+  if (stored.ok) return c.json({});
+  const { code, problems } = stored.error;
+  return code === "not_found"
+    ? refuse(c, 404, code, `no host has or had the other address ${JSON.stringify(address)}`, {
+        hint: "`meshctl host list -o yaml` shows the addresses; a primary address cannot be forgotten",
+      })
+    : refuse(c, 409, code, "the address was not forgotten", {
+        hint: "correct the problems, if any, and try again",
+        problems,
+      });
 }
 
 async function configure(
@@ -121,12 +144,15 @@ function viewOf(
   workloads: ReadonlyMap<string, readonly string[]>,
   { absent }: HostRoutesDeps,
 ): HostView {
-  const { name, labels = {}, group, removeAfterMs } = host;
+  const { name, labels = {}, group, removeAfterMs, claims = [] } = host;
   const awayMs = absent.absentMs(host);
   return {
     name,
     labels,
     workloads: workloads.get(name) ?? [],
+    ...(claims.length === 0
+      ? {}
+      : { otherAddresses: claims.map(({ address, isHeld }) => ({ address, isHeld })) }),
     ...(group === undefined ? {} : { group: { name: group.name, tokenId: group.tokenId } }),
     ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
     ...(awayMs === undefined ? {} : { disconnectedMs: awayMs }),
