@@ -16,3 +16,4 @@ spec:
       per: 1d
       responseHeaders: true
       timeout: 5s
+      failureMode: DENY

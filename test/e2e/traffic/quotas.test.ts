@@ -92,3 +92,22 @@ test.if(can)(
     expect(await mesh.metric("b", "ironmesh_internal_errors_total")).toBe(0);
   },
 );
+
+test.if(can)("an agent that upgrades or stops returns its lease", async () => {
+  await mesh.apply(policy(1_000).replace("name: monthly", "name: leased"));
+  const used = async (): Promise<number | undefined> => {
+    const { rows }: QuotasResponse = JSON.parse(
+      await mesh.meshctl("quota", "leased", "-o", "json"),
+    );
+    return rows[0]?.used;
+  };
+  expect(await codes(2, "/monthly")).toBe("200 200");
+  expect(await mesh.upgrade("b")).toMatchObject({ code: 0 });
+  expect(await codes(2, "/monthly")).toBe("200 200");
+  process.kill((await mesh.untilServing("b")).pid, "SIGTERM");
+  await eventually("the agent stops", async () => (await mesh.status("b")) === undefined);
+  // A new leader counts every lease that was not returned as used.
+  await mesh.kill("server", "SIGTERM");
+  mesh.startServer();
+  expect(await eventually("the server leads", () => used().catch(() => undefined), 30_000)).toBe(4);
+});
