@@ -60,6 +60,7 @@ test.if(can)("`apply` warns about the calls that an outbound limit cannot see", 
   writeFileSync(file, policy(4, "raw, slow.test"));
   const { stdout, stderr } = await mesh.operate("apply", "--dry-run", "-f", file);
   expect(stdout + stderr).toContain("cannot limit TLS, TCP or UDP calls to raw.default.mesh:9000");
+  expect(stdout + stderr).toContain("no config server is reachable, requests get 503 after 3s");
   expect(stdout + stderr).not.toContain("which is not a service");
 });
 
@@ -91,3 +92,22 @@ test.if(can)(
     expect(await mesh.metric("b", "ironmesh_internal_errors_total")).toBe(0);
   },
 );
+
+test.if(can)("an agent that upgrades or stops returns its lease", async () => {
+  await mesh.apply(policy(1_000).replace("name: monthly", "name: leased"));
+  const used = async (): Promise<number | undefined> => {
+    const { rows }: QuotasResponse = JSON.parse(
+      await mesh.meshctl("quota", "leased", "-o", "json"),
+    );
+    return rows[0]?.used;
+  };
+  expect(await codes(2, "/monthly")).toBe("200 200");
+  expect(await mesh.upgrade("b")).toMatchObject({ code: 0 });
+  expect(await codes(2, "/monthly")).toBe("200 200");
+  process.kill((await mesh.untilServing("b")).pid, "SIGTERM");
+  await eventually("the agent stops", async () => (await mesh.status("b")) === undefined);
+  // A new leader counts every lease that was not returned as used.
+  await mesh.kill("server", "SIGTERM");
+  mesh.startServer();
+  expect(await eventually("the server leads", () => used().catch(() => undefined), 30_000)).toBe(4);
+});
