@@ -136,6 +136,22 @@ test("a retiring thread hands its listeners to the first thread, and gets them b
   expect(on.thread(1).stage).toBe("serves");
 });
 
+test("a retiring thread that a peer must reach gets its listeners back, and keeps them for a while", () => {
+  const on = grown();
+  const stayQuiet = (): void => {
+    for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
+  };
+  stayQuiet();
+  on.sendFrom(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  expect([1, 1, 0].map((at) => on.growth.recall(on.thread(at)))).toEqual([true, true, false]);
+  on.sendFrom(1, { type: "stays" });
+  on.sendFrom(0, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  stayQuiet();
+  expect(on.all(1)?.slice(-3)).toEqual(["leave", "stay", "take_listeners"]);
+  stayQuiet();
+  expect(on.last(1)?.type).toBe("give_listeners");
+});
+
 test("connections are forwarded only to a thread that exists", () => {
   const on = grown();
   const connections = [{ fd: 9, workload: "default/client" }];

@@ -44,6 +44,8 @@ const FAST_POLL_FROM = 0.2;
  * circulate forever.
  */
 const SHARE_AGAIN_MS = 1_000;
+/** Longer than a peer tries to resume a stream. */
+const RECALL_MS = 15_000;
 
 export class ThreadAutoscaler {
   readonly #deps: ThreadAutoscalerDeps;
@@ -58,6 +60,9 @@ export class ThreadAutoscaler {
   readonly #times = new WeakMap<ScaledThread, number>();
   readonly #busy = new WeakMap<ScaledThread, number>();
   #polledMs: number;
+  /** Departing threads that have not replied to `stay` yet. */
+  readonly #staying = new WeakSet<ScaledThread>();
+  #recalledMs = Number.NEGATIVE_INFINITY;
   #shareAtMs = Number.POSITIVE_INFINITY;
   #shareEveryMs = SHARE_AGAIN_MS;
   #isPaused = false;
@@ -119,7 +124,7 @@ export class ThreadAutoscaler {
   #grow(more: number): void {
     this.#deps.log.info("data threads are busy; adding threads", { more });
     const leaving = this.#all("leaves").slice(0, more);
-    for (const { handle } of leaving) handle.send({ type: "stay" });
+    for (const thread of leaving) this.#stay(thread);
     const used = new Set(this.#deps.threads().map(({ config }) => config.index));
     for (let index = 1, left = more - leaving.length; left > 0; index++) {
       if (used.has(index)) continue;
@@ -128,9 +133,25 @@ export class ThreadAutoscaler {
     }
   }
 
+  /**
+   * Returns a departing thread's listeners to it, because a peer must reach it to resume a request.
+   * Returns false if the thread will accept no connections.
+   */
+  recall(thread: ScaledThread): boolean {
+    if (this.#isPaused || thread.stage !== "leaves") return false;
+    this.#recalledMs = this.#deps.clock.nowMs();
+    this.#stay(thread);
+    return true;
+  }
+
+  #stay(thread: ScaledThread): void {
+    if (!this.#staying.has(thread)) thread.handle.send({ type: "stay" });
+    this.#staying.add(thread);
+  }
+
   #shrink(fewer: number): void {
     const first = this.#first;
-    if (first === undefined) return;
+    if (first === undefined || this.#deps.clock.nowMs() - this.#recalledMs < RECALL_MS) return;
     this.#deps.log.info("data threads are idle; removing threads", { fewer });
     const others = this.#all("serves").filter((one) => one !== first);
     for (const { config } of others.slice(-fewer)) this.#move(config.index, first);
@@ -218,6 +239,7 @@ export class ThreadAutoscaler {
         return;
       }
       case "stays":
+        this.#staying.delete(thread);
         this.#reload(thread);
         return;
     }

@@ -333,10 +333,17 @@ export class DataThreads {
         return;
       case "parked":
       case "claim":
-      case "link_released":
       case "only_movable":
         this.#deps.onMoving?.(thread, message);
         return;
+      case "link_released": {
+        const isRecalled = message.holder === "unreachable" && this.#autoscaler?.recall(thread);
+        this.#deps.onMoving?.(
+          thread,
+          isRecalled ? { ...message, holder: "other_thread" } : message,
+        );
+        return;
+      }
       case "audit":
         this.#deps.writeAudit(message.owner, message.lines);
         return;

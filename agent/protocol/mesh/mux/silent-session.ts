@@ -2,8 +2,8 @@
 // Waiting would stall all its streams for TCP's backoff, which grows to two minutes. It would also
 // never end if a firewall has forgotten the flow.
 //
-// The peer must agree first. Its thread or process may have stopped accepting connections meanwhile,
-// and only the old session still reaches the streams there.
+// The peer must agree first. It may have been upgraded meanwhile, and only the old session still
+// reaches the requests in its old process.
 import type { Timer } from "../../../base/clock.ts";
 import { IGNORE, type MeshTarget, type Stream } from "../../../base/net/net.ts";
 import { replaceRequest } from "./frame.ts";
