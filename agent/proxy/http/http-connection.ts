@@ -53,7 +53,6 @@ export class HttpConnection
   #isTaking = false;
   #isPaused = false;
   #hasEnded = false;
-  #clientChange: ClientChange | undefined;
   #requests = 0;
   #activeMs: number;
 
@@ -593,8 +592,15 @@ export class HttpConnection
   }
 
   onClientsChanged(changeOf: ChangeOf): void {
-    this.#clientChange = changeOf(this.#stream);
-    if (this.#clientChange === "edited") this.drain(true);
+    const change = changeOf(this.#stream);
+    if (change === undefined) return;
+    this.context.changedClients ??= new WeakMap();
+    this.context.changedClients.set(this, change);
+    if (change === "edited") this.drain(true);
+  }
+
+  get #clientChange(): ClientChange | undefined {
+    return this.context.changedClients?.get(this);
   }
 
   breakOff(): void {

@@ -1,4 +1,6 @@
 // State shared by a thread's HTTP connections: a RequestContext plus a pool of Exchange objects.
+
+import type { ClientChange } from "../connection/open-connections.ts";
 import { type Downstream, Exchange } from "./exchange.ts";
 import { RequestContext } from "./request-context.ts";
 import { RoutingQueue } from "./routing-queue.ts";
@@ -10,6 +12,8 @@ import { RoutingQueue } from "./routing-queue.ts";
 const FREE_EXCHANGES_MAX = 1024;
 
 export class HttpContext extends RequestContext {
+  /** By connection, because one more field would enlarge each by 48 bytes. Created at its first use. */
+  changedClients: WeakMap<object, ClientChange> | undefined;
   readonly routingQueue = new RoutingQueue(this);
   /** The free exchanges. */
   readonly #exchanges: Exchange[] = [];

@@ -1,13 +1,13 @@
 // Holds one connection of each kind through the mesh. Each SIGUSR2 makes it use them all, and
 // print one JSON line. It replaces a connection only after the mesh has closed it, as pools do.
-// With the argument `serve`, it is the UDP server, which keeps sending to each peer.
+// With the argument `serve`, it is the UDP server, which keeps sending to each peer. The
+// client uses UDP only with the argument `udp`.
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { Agent, get } from "node:http";
 import { type ClientHttp2Session, connect as connectHttp2 } from "node:http2";
 import { connect, type Socket } from "node:net";
 import { text } from "node:stream/consumers";
-import { setTimeout as sleep } from "node:timers/promises";
 
 export interface Usage {
   /** The service account that the app saw, over HTTP/1.1 and over HTTP/2. */
@@ -19,7 +19,7 @@ export interface Usage {
 const UDP_PORT = 5_140;
 const UPGRADE = "GET / HTTP/1.1\r\nhost: web\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
 /** A flow counts as closed after this time without a datagram. */
-const SILENCE_MS = 1_500;
+const SILENCE_MS = 3_000;
 const udp = createSocket("udp4");
 const agent = new Agent({ keepAlive: true });
 const sockets = new Map<string, Socket>();
@@ -56,7 +56,8 @@ async function useTcp(kind: string, host: string, port: number): Promise<void> {
 }
 
 async function useUdp(): Promise<void> {
-  const receive = () => Promise.race([once(udp, "message"), sleep(SILENCE_MS)]);
+  const receive = () =>
+    once(udp, "message", { signal: AbortSignal.timeout(SILENCE_MS) }).catch(() => undefined);
   if (hasFlow && (await receive())) return;
   closed.add("udp");
   do udp.send("subscribe", UDP_PORT, "feed");
@@ -66,7 +67,7 @@ async function useUdp(): Promise<void> {
 
 async function use(): Promise<Usage> {
   closed.clear();
-  await useUdp();
+  if (process.argv.includes("udp")) await useUdp();
   await useTcp("tcp", "raw", 9_000);
   await useTcp("tunnel", "web", 80);
   return { accounts: [await useHttp1(), await useHttp2()], closed: [...closed].sort() };

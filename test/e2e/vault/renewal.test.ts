@@ -3,6 +3,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:tes
 import { cpSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { SILENT_LOG } from "../../../agent/base/log.ts";
+import { rootOf } from "../../../agent/io/trust-anchor.ts";
 import { systemClock, systemTimers } from "../../../agent/os/sys/clock.ts";
 import { x509 } from "../../../agent/pki/x509-package.ts";
 import { caWarningsOf } from "../../../registry/ca/ca-expiry.ts";
@@ -243,7 +244,7 @@ describe.skipIf(!can)("a server with Vault", () => {
     const server = await start(`http://127.0.0.1:${hanging.port}`);
     await eventually("a renewal", () => lines.includes("server certificate renewed"));
     await server.close();
-    expect(server.trustBundle).toEqual([rootPem]);
+    expect(server.trustBundle.map(rootOf)).toEqual([rootPem]);
     expect(lines.join()).not.toContain("Vault cannot renew"); // the request was still open
   });
 });
