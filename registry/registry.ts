@@ -20,6 +20,7 @@ import { StateFiles } from "../agent/io/state-files.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
 import { continueInBatches } from "../agent/os/tcp/accept-in-batches.ts";
+import { clampMssOfPort } from "../agent/os/tcp/listening-socket.ts";
 import { CertificateLog } from "./audit/certificate-log.ts";
 import { ExportSwitch } from "./audit/export-switch.ts";
 import { SignedLogs } from "./audit/signed-logs.ts";
@@ -483,6 +484,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         fetch: (request, bindings) => app.fetch(request, bindings),
         upgrade: (request, socket, head) =>
           (isLive(request) ? live : sessions).upgrade(request, socket, head),
+        clampMssOfPort,
         continueInBatches,
         admits: (address) => limits.connection(address) === 0,
       },

@@ -89,7 +89,11 @@ export function subsystemsOf(components: Components): Subsystem[] {
       stop: () => (upgrade.isReplaced ? redirect.handOver() : redirect.stop()),
       warnings: () => [redirect.warning],
     },
-    { resume: () => threads.resume(), shrink: () => threads.shrink() },
+    {
+      resume: () => threads.resume(),
+      shrink: () => threads.shrink(),
+      warnings: () => [threads.blackHoles.warning],
+    },
     {
       pause: () => portConflicts.stop(),
       resume: () => void portConflicts.apply(),

@@ -78,6 +78,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     ? MESH_ALPNS
     : MESH_ALPNS.filter((one) => one !== MESH_ALPN_DATAGRAMS);
   const meshTls = new MeshTls(loop, alpns, config.resumesSessions ? undefined : 0);
+  meshTls.blackHoles.onConfirmed = (address) => send({ type: "black_hole", address });
   const metrics = new SeriesTable(SERIES_TABLE_DEFAULTS, (series) =>
     send({ type: "series", series }),
   );

@@ -44,6 +44,8 @@ export interface ListenerDeps {
   upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer): void;
   /** False: the address has exceeded its connection rate, and gets no handshake. */
   admits?(remoteAddress: string | undefined): boolean;
+  /** Makes connections to the bound port use small TCP segments (ADR 142). */
+  clampMssOfPort?(port: number): void;
   /** Bounds the time spent on accepting connections. Returns a function that stops it. */
   continueInBatches?(server: TlsServer): () => void;
 }
@@ -120,6 +122,7 @@ export class Listener {
       this.#tls.listen(port, address, () => {
         this.#tls.off("error", reject);
         const bound = this.#tls.address() as AddressInfo;
+        this.#deps.clampMssOfPort?.(bound.port);
         this.#stopBatches = this.#deps.continueInBatches?.(this.#tls);
         resolve({ address: bound.address, port: bound.port });
       });

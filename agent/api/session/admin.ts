@@ -97,6 +97,7 @@ export interface AgentWarning {
     | "jwks_fetch_failed"
     | "metric_series_overflow"
     | "metrics_certificate_failed"
+    | "path_mtu_black_hole"
     | "plugin_unavailable"
     | "quota_unavailable"
     | "snapshot_lost"

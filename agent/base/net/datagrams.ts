@@ -5,8 +5,22 @@ import type { OriginalDestination, Scratch, Stream } from "./net.ts";
 /** Maximum UDP payload over IPv4: 65,535 minus both headers. */
 export const DATAGRAM_BYTES_MAX = 65_507;
 
+/**
+ * The IP header fields that travel with a datagram. Bits 0 to 7 are the TOS or traffic class (DSCP
+ * and ECN, RFC 3168 5). Bits 8 to 15 are the TTL or hop limit, or 0 for the default.
+ */
+export type IpFields = number;
+export const tosOf = (ipFields: IpFields): number => ipFields & 255;
+export const ttlOf = (ipFields: IpFields): number => ipFields >> 8;
+
+/** A copy of a datagram that cannot be sent yet. */
+export interface QueuedDatagram {
+  readonly bytes: Uint8Array;
+  readonly ipFields: IpFields;
+}
+
 export interface DatagramEvents {
-  onDatagram(bytes: Uint8Array, start: number, end: number): void;
+  onDatagram(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void;
   /**
    * The peer's host reported by ICMP that the port is closed. The datagram is lost, but the socket
    * stays usable.
@@ -14,7 +28,7 @@ export interface DatagramEvents {
   onRefused(): void;
   /**
    * This many datagrams accepted by send() are lost: the kernel's buffer was full for them or for
-   * an earlier one.
+   * an earlier one, or another ICMP error arrived.
    */
   onNotSent(datagrams: number): void;
 }
@@ -23,7 +37,7 @@ export interface DatagramEvents {
 export interface DatagramSocket {
   readonly localPort: number;
   /** The datagram is sent before the thread sleeps. Returns false if it is dropped. */
-  send(bytes: Uint8Array, start: number, end: number): boolean;
+  send(bytes: Uint8Array, start: number, end: number, ipFields?: IpFields): boolean;
   /** No event follows. */
   close(): void;
 }
@@ -55,6 +69,7 @@ export interface CapturedDatagram {
   readonly bytes: Uint8Array;
   readonly start: number;
   readonly end: number;
+  readonly ipFields: IpFields;
 }
 
 /** A datagram that an external client sent directly to one of the agent's ports. */
@@ -74,14 +89,23 @@ export function copyOf({
   bytes,
   start,
   end,
+  ipFields,
 }: CapturedDatagram): CapturedDatagram {
-  return { flowKey, from, to, bytes: bytes.slice(start, end), start: 0, end: end - start };
+  return {
+    flowKey,
+    from,
+    to,
+    bytes: bytes.slice(start, end),
+    start: 0,
+    end: end - start,
+    ipFields,
+  };
 }
 
 /** Sends replies to the source of a datagram, from the datagram's original destination. */
 export interface ReplySender {
   /** Returns false if the kernel does not accept the datagram now. It is then lost. */
-  send(bytes: Uint8Array, start: number, end: number): boolean;
+  send(bytes: Uint8Array, start: number, end: number, ipFields?: IpFields): boolean;
 }
 
 /** The next keys of a datagram session, in a form that can be sent to the session's thread. */

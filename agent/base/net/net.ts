@@ -87,6 +87,10 @@ export interface Stream {
   release?(mayRelease: (fd: number) => boolean): boolean;
   /** On a TLS connection to an agent: changes the silence that ends it (user-timeout.ts). */
   setUserTimeout?(ms: number): void;
+  /** On a TLS connection to an agent: true from StreamHandler.onSilence() until the peer responds. */
+  readonly isSilent?: boolean;
+  /** Makes an accepted TLS connection notice silence, as a dialled one does. */
+  watchSilence?(): void;
   /** On a TLS connection: write() blocks while the kernel has this many unsent bytes. */
   limitUnsent?(bytes: number): void;
   /**

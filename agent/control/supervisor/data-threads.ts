@@ -20,6 +20,7 @@ import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
 import type { ResolvedHost } from "../../policy/resolved-hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { ThreadAutoscaler } from "./autoscaler.ts";
+import { BlackHoleReport } from "./black-hole-report.ts";
 import { CrashLoopDetector, tooManyDeaths } from "./crash-loop.ts";
 import {
   type Autoscaling,
@@ -56,6 +57,7 @@ const REPLY_TIMEOUT_MS = 1_000;
 const activityOf = ({ tid }: Thread) => threadActivity(tid ?? 0);
 
 export class DataThreads {
+  readonly blackHoles: BlackHoleReport;
   readonly #deps: DataThreadsDeps;
   readonly #threads: Thread[] = [];
   #accessLog: AccessLogMode | undefined;
@@ -81,6 +83,7 @@ export class DataThreads {
 
   constructor(deps: DataThreadsDeps) {
     this.#deps = deps;
+    this.blackHoles = new BlackHoleReport(deps);
     this.#decisions = new DecisionSearch(deps.timers);
     this.#records = new ThreadRecords(deps);
   }
@@ -283,6 +286,9 @@ export class DataThreads {
         return;
       case "plugin_unavailable":
         this.#deps.plugins?.value?.onUnavailable(message);
+        return;
+      case "black_hole":
+        this.blackHoles.add(message.address);
         return;
       case "host_lost":
         this.#deps.onHostLost(message.host);

@@ -283,6 +283,8 @@ export type FromThread =
   | { readonly type: "heartbeat_news"; readonly news: HeartbeatEvent }
   /** The thread dials an endpoint with this host name. */
   | { readonly type: "name_used"; readonly name: string }
+  /** The path to this peer silently drops large packets. */
+  | { readonly type: "black_hole"; readonly address: string }
   /** No gateway can reach this host of another network. */
   | { readonly type: "host_lost"; readonly host: string }
   | { readonly type: "revoked"; readonly requestId: number }

@@ -37,6 +37,7 @@ import {
   TCP_KEEPCNT,
   TCP_KEEPIDLE,
   TCP_KEEPINTVL,
+  TCP_MAXSEG,
   TCP_NODELAY,
   TCP_NOTSENT_LOWAT,
   TCP_QUICKACK,
@@ -152,6 +153,11 @@ export interface DialFrom {
   readonly isPublished?: boolean;
 }
 
+export interface DialOptions extends Pick<PlainTarget, "isProbe" | "keepalive"> {
+  /** The maximum segment size in both directions, in bytes. */
+  readonly mss?: number | undefined;
+}
+
 const AF_UNIX = 1;
 /** Longest path in sockaddr_un, without the terminating zero. */
 const UNIX_PATH_MAX = 107;
@@ -165,7 +171,7 @@ export function connectTcp(
   address: string,
   port: number,
   from: DialFrom | undefined,
-  { isProbe, keepalive }: Pick<PlainTarget, "isProbe" | "keepalive"> = {},
+  { isProbe, keepalive, mss }: DialOptions = {},
 ): Result<number, string> {
   const { libc } = loop;
   const family = address.includes(":") ? AF_INET6 : AF_INET;
@@ -173,6 +179,7 @@ export function connectTcp(
   if (fd < 0) return err(errnoName(loop.errno()));
   setNoDelay(loop, fd);
   setUrgentInline(loop, fd);
+  if (mss !== undefined) setOption(loop, fd, SOL_TCP, TCP_MAXSEG, mss);
   if (keepalive !== undefined) setProbes(loop, fd, keepalive);
   if (from !== undefined) {
     bindLate(loop, fd, family === AF_INET6, from);

@@ -1,10 +1,11 @@
 // Opens the main thread's listening sockets through libc, so that their fds are known. The runtime
 // does not expose fds, and it unlinks a unix socket that it opened, even if a successor now owns
 // it.
-import { chmodSync, mkdirSync, rmSync } from "node:fs";
+import { chmodSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
+import { SMALL_MSS } from "../../base/net/small-mss.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { writeSockaddr } from "../loop/address.ts";
+import { readPort, SOCKADDR_BYTES, writeSockaddr } from "../loop/address.ts";
 import { CannotListen } from "../loop/listen-error.ts";
 import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
 import {
@@ -20,6 +21,8 @@ import {
   SOCK_STREAM,
   SOL_IPV6,
   SOL_SOCKET,
+  SOL_TCP,
+  TCP_MAXSEG,
 } from "../sys/libc.ts";
 
 const AF_UNIX = 1;
@@ -55,6 +58,27 @@ export function listenOn(address: string, port: number): number {
   const opened = openTcpSocket(address, port);
   if (!opened.ok) throw new CannotListen(address, port, opened.error);
   return opened.value;
+}
+
+/**
+ * Limits a TCP listener's connections to SMALL_MSS in both directions, so that they pass a path MTU
+ * black hole. It is meant for control traffic, which has short timeouts and little volume.
+ */
+export function clampMss(fd: number): void {
+  memory ??= mapArena(4_096);
+  memory.words[VALUE_AT >> 2] = SMALL_MSS;
+  openLibc().setsockopt(fd, SOL_TCP, TCP_MAXSEG, memory.base + VALUE_AT, 4);
+}
+
+/** Like clampMss(), for a listener that the runtime opened. Deno does not expose its descriptor. */
+export function clampMssOfPort(port: number): void {
+  memory ??= mapArena(4_096);
+  const { base, bytes, words } = memory;
+  for (const fd of readdirSync("/proc/self/fd").map(Number)) {
+    words[VALUE_AT >> 2] = SOCKADDR_BYTES;
+    const isSocket = openLibc().getsockname(fd, base, base + VALUE_AT) === 0;
+    if (isSocket && readPort(bytes, 0) === port) clampMss(fd);
+  }
 }
 
 /** Shuts a listener down for every process that has a copy, and closes our descriptor. */

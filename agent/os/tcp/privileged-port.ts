@@ -3,7 +3,7 @@
 import { type PlainTarget, PRIVILEGED_PORT_MAX } from "../../base/net/net.ts";
 import { err, type Result } from "../../base/result.ts";
 import type { Loop } from "../loop/loop.ts";
-import { connectTcp, type DialFrom } from "../loop/socket.ts";
+import { connectTcp, type DialFrom, type DialOptions } from "../loop/socket.ts";
 
 /** The range of Linux's NFS client (sunrpc.min_resvport), which avoids most servers' ports. */
 const PORT_MIN = 665;
@@ -17,7 +17,7 @@ const TRIES_MAX = 64;
  */
 export function connectFrom(
   loop: Loop,
-  to: Pick<PlainTarget, "address" | "port" | "isProbe" | "keepalive">,
+  to: Pick<PlainTarget, "address" | "port"> & DialOptions,
   from: DialFrom | undefined,
 ): Result<number, string> {
   const connect = (port: number) =>

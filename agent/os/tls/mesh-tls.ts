@@ -16,6 +16,7 @@ import {
 } from "../../base/net/net.ts";
 import { isRevoked } from "../../base/net/revoked-serials.ts";
 import type { Loop } from "../loop/loop.ts";
+import { BlackHoles } from "../tcp/path-mtu.ts";
 import { connectFrom } from "../tcp/privileged-port.ts";
 import { OwnSources } from "../tcp/source-address.ts";
 import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
@@ -87,6 +88,7 @@ const HANDSHAKES_MAX = 1_024;
 const TLS_1_3 = 0x0304;
 
 export class MeshTls {
+  readonly blackHoles: BlackHoles;
   readonly #loop: Loop;
   readonly #runtime: TlsRuntime;
   readonly #view: Buffer;
@@ -123,6 +125,7 @@ export class MeshTls {
     this.#loop = loop;
     this.#runtime = tlsRuntime(loop);
     this.#handshakeQueue = handshakeQueueOf(loop);
+    this.blackHoles = new BlackHoles(loop);
     this.#dialQueue = new DialQueue(loop);
     this.#expiries = new ChainExpiries(loop);
     this.#sources = new OwnSources(loop);
@@ -362,7 +365,10 @@ export class MeshTls {
     if (stream.isGone) return false;
     const { address, port } = target;
     const from = this.#sources.of(target);
-    const fd = from && connectFrom(this.#loop, { address, port }, from);
+    const mss = this.blackHoles.mssFor(address);
+    const fd = from || mss ? connectFrom(this.#loop, { address, port, mss }, from) : undefined;
+    if (stream.dialling !== undefined)
+      stream.dialling.redial = mss ? undefined : () => this.#connect(stream, target, context);
     this.#runtime
       .connect({
         ...(fd?.ok === true ? { fd: fd.value } : { hostname: address, port }),
@@ -391,6 +397,7 @@ export class MeshTls {
       const session = socket.data.dialling?.session;
       if (session !== undefined) socket.setSession(session);
       socket.data.opened(socket);
+      this.#watchPath(socket);
     },
     session: ({ data: { dialling } }, given) => {
       if (dialling !== undefined) dialling.issued = given;
@@ -415,6 +422,17 @@ export class MeshTls {
   #onFirstByte(stream: TlsStream, { target, key, issued: given }: Dialling): void {
     if (given !== undefined && key === this.#sessionKey(target)) this.#sessions.store(key, given);
     stream.dialling = undefined;
+  }
+
+  #watchPath({ data: stream, fd }: RawSocket): void {
+    const connect = stream.dialling?.redial;
+    if (connect === undefined) return;
+    const redial = (onOpen: (fd: number) => void): TlsStream => {
+      const first = stream.detachSocket(onOpen);
+      connect();
+      return first;
+    };
+    this.blackHoles.watch({ address: stream.peerAddress, fd, handshake: stream, redial });
   }
 
   #failSoon(stream: TlsStream, refusal: MeshRefusal): Stream {

@@ -6,6 +6,7 @@
 import type { Timer } from "../../base/clock.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
 import { SOL_TCP, TCP_INFO } from "../sys/libc.ts";
+import { hasReceiveGap } from "../tcp/path-mtu.ts";
 
 /** A peer is silent if it acknowledges no data for this long. */
 const BUSY_SILENCE_MS = 2_000;
@@ -18,6 +19,7 @@ const POLL_EVERY_MS = 500;
 const RETRANSMITS_AT = 2;
 const PROBES_AT = 3;
 const UNACKED_AT = 24;
+const LAST_DATA_RECEIVED_AT = 52;
 const LAST_ACK_RECEIVED_AT = 56;
 const INFO_BYTES = 64;
 const LENGTH_AT = ARGUMENTS_AT + 64;
@@ -31,6 +33,8 @@ export class SilenceWatch {
   /** The time of the first write since a poll found everything acknowledged. */
   #busySinceMs: number | undefined;
   #isSilent = false;
+  /** Since when received data has waited for a lost segment. */
+  #gapSinceMs: number | undefined;
 
   /** `onSilence` is called once for each period of silence. */
   constructor(loop: Loop, fd: number, onSilence: () => void) {
@@ -38,6 +42,10 @@ export class SilenceWatch {
     this.#fd = fd;
     this.#onSilence = onSilence;
     this.#timer = this.#pollAfter(IDLE_SILENCE_MS);
+  }
+
+  get isSilent(): boolean {
+    return this.#isSilent;
   }
 
   onWrite(): void {
@@ -73,9 +81,16 @@ export class SilenceWatch {
     const nowMs = loop.nowMs();
     this.#busySinceMs = isBusy ? (this.#busySinceMs ?? nowMs) : undefined;
     const unackedMs = Math.min(quietMs, nowMs - (this.#busySinceMs ?? nowMs));
+    // A path that drops only the peer's large packets still carries its acknowledgements.
+    const noDataMs = words[(INFO_AT + LAST_DATA_RECEIVED_AT) >> 2] as number;
+    const hasGap = noDataMs >= POLL_EVERY_MS && hasReceiveGap(loop, this.#fd);
+    this.#gapSinceMs = hasGap ? (this.#gapSinceMs ?? nowMs) : undefined;
+    const gapMs = Math.min(noDataMs, nowMs - (this.#gapSinceMs ?? nowMs));
     const wasSilent = this.#isSilent;
-    this.#isSilent = isRetrying && (unackedMs >= BUSY_SILENCE_MS || quietMs >= IDLE_SILENCE_MS);
-    this.#timer = this.#pollAfter(isBusy ? 0 : IDLE_SILENCE_MS - quietMs);
+    this.#isSilent =
+      gapMs >= BUSY_SILENCE_MS ||
+      (isRetrying && (unackedMs >= BUSY_SILENCE_MS || quietMs >= IDLE_SILENCE_MS));
+    this.#timer = this.#pollAfter(isBusy || hasGap ? 0 : IDLE_SILENCE_MS - quietMs);
     if (this.#isSilent && !wasSilent) this.#onSilence();
   }
 }

@@ -12,7 +12,7 @@ import type {
   Stream,
   StreamHandler,
 } from "../../base/net/net.ts";
-import { EDIT_HEADROOM } from "../../base/net/net.ts";
+import { EDIT_HEADROOM, IGNORE } from "../../base/net/net.ts";
 import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { TlsFacts, TlsParameters } from "../../base/net/tls-settings.ts";
 import { userTimeoutMsOf } from "../../base/net/user-timeout.ts";
@@ -80,6 +80,8 @@ export interface Dialling {
   readonly session: Uint8Array | undefined;
   /** The new session issued by the peer. */
   issued: Uint8Array | undefined;
+  /** Dials again. Absent if the socket already uses small segments. */
+  redial?: (() => void) | undefined;
 }
 
 const NOTHING = (): void => {};
@@ -102,7 +104,7 @@ export class TlsStream implements Stream {
   readonly #view: Buffer;
   #socket: RawSocket | undefined;
   readonly #isWatched: boolean;
-  /** Only towards a dialled agent. */
+  /** Only towards an agent. */
   #watch: SilenceWatch | undefined;
   #isOpen = false;
   #isClosed = false;
@@ -181,10 +183,32 @@ export class TlsStream implements Stream {
     if (this.#isWatched) this.setUserTimeout(userTimeoutMsOf(this.dialling?.target ?? {}));
     (socket as unknown as { setNoDelay(on: boolean): void }).setNoDelay(true);
   }
+  /**
+   * Moves the socket of an unfinished handshake to a new stream that never opens, so that this one
+   * can dial again. `onOpen` gets the new socket if that dial succeeds.
+   */
+  detachSocket(onOpen: (fd: number) => void): TlsStream {
+    const owner = new TlsStream(this.#loop, this.#view, IGNORE);
+    owner.#socket = this.#socket;
+    if (this.#socket !== undefined) this.#socket.data = owner;
+    this.#socket = undefined;
+    const whenOver = this.#whenHandshakeOver;
+    this.#whenHandshakeOver = () => {
+      if (this.isOpen && this.#socket !== undefined) onOpen(this.#socket.fd);
+      whenOver();
+    };
+    return owner;
+  }
   setOpen(): void {
     this.#isOpen = true;
-    if (this.dialling === undefined || this.#socket === undefined || this.#isClosed) return;
-    this.#watch = new SilenceWatch(this.#loop, this.#socket.fd, () =>
+    if (this.dialling !== undefined) this.watchSilence();
+  }
+  get isSilent(): boolean {
+    return this.#watch?.isSilent === true;
+  }
+  watchSilence(): void {
+    if (this.#socket === undefined || this.#isClosed) return;
+    this.#watch ??= new SilenceWatch(this.#loop, this.#socket.fd, () =>
       this.handler.onSilence?.(this),
     );
   }

@@ -7,7 +7,7 @@ import { type Budget, KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts"
 import { networkOf } from "../../base/net/ip-text.ts";
 import { CannotListen } from "../loop/listen-error.ts";
 import { acceptInBatches } from "../tcp/accept-in-batches.ts";
-import { listenOn } from "../tcp/listening-socket.ts";
+import { clampMss, listenOn } from "../tcp/listening-socket.ts";
 import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
 
 export interface GossipSocketEvents {
@@ -144,7 +144,9 @@ export class GossipSocket {
       this.#udp[family] = udp;
       if (this.#isClosed) return udp.close(); // closed while binding
       // We open this socket ourselves, because Deno ignores ipv6Only and would bind IPv4 too.
-      this.#closeListeners.push(acceptInBatches(server, listenOn(address, port)));
+      const fd = listenOn(address, port);
+      clampMss(fd);
+      this.#closeListeners.push(acceptInBatches(server, fd));
     } catch (error) {
       if (error instanceof CannotListen) throw error;
       throw new CannotListen(address, port, (error as { code?: string }).code ?? String(error));

@@ -1,13 +1,14 @@
 // Sends UDP replies from the socket that received the request, with an explicit source address
 // (ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO). The socket listens on all addresses, but a client
 // accepts replies only from the one that it sent to.
-import type { ReplySender } from "../../base/net/datagrams.ts";
+import type { IpFields, ReplySender } from "../../base/net/datagrams.ts";
 import { ARGUMENTS_AT, type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
 import { AF_INET6, SOL_IP, SOL_IPV6 } from "../sys/libc.ts";
+import { writeIpFields } from "./control-messages.ts";
 
 const IP_PKTINFO = 8;
 const IPV6_PKTINFO = 50;
-/** struct msghdr (sendmsg(2)), its one iovec, the client's sockaddr and one control message. */
+/** struct msghdr (sendmsg(2)), its one iovec, the client's sockaddr and the control messages. */
 const MESSAGE_AT = ARGUMENTS_AT + 2_560;
 const VECTOR_AT = MESSAGE_AT + 64;
 const NAME_AT = VECTOR_AT + 16;
@@ -42,7 +43,7 @@ export class PktinfoSender implements ReplySender {
     this.#own = isIpv6 ? local.slice(8, 24) : local.slice(4, 8);
   }
 
-  send(bytes: Uint8Array, start: number, end: number): boolean {
+  send(bytes: Uint8Array, start: number, end: number, ipFields: IpFields = 0): boolean {
     if (!this.#socket.isOpen) return false;
     const { libc, arena } = this.#loop;
     const { words } = arena;
@@ -56,7 +57,9 @@ export class PktinfoSender implements ReplySender {
     words[(MESSAGE_AT + 16) >> 2] = this.#loop.at(VECTOR_AT);
     words[(MESSAGE_AT + 24) >> 2] = 1;
     words[(MESSAGE_AT + 32) >> 2] = this.#loop.at(CONTROL_AT);
-    words[(MESSAGE_AT + 40) >> 2] = (16 + infoBytes + 7) & ~7;
+    const fieldsAt = DATA_AT + ((infoBytes + 7) & ~7);
+    const controlEnd = writeIpFields(this.#loop, fieldsAt, level === SOL_IPV6, ipFields);
+    words[(MESSAGE_AT + 40) >> 2] = controlEnd - CONTROL_AT;
     words[VECTOR_AT >> 2] = this.#loop.at(isHere ? start : COPY_AT);
     words[(VECTOR_AT + 8) >> 2] = end - start;
     words[CONTROL_AT >> 2] = 16 + infoBytes;

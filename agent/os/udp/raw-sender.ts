@@ -2,7 +2,7 @@
 // ipv6(7), IPV6_HDRINCL). The source may be a virtual IP, another host's address, or the app's own
 // address and port, which no UDP socket of ours could bind. Needs CAP_NET_RAW. These packets never
 // leave the host, because their destination is a local program's source address.
-import type { ReplySender } from "../../base/net/datagrams.ts";
+import { type IpFields, type ReplySender, tosOf, ttlOf } from "../../base/net/datagrams.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { writeSockaddr } from "../loop/address.ts";
 import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
@@ -102,7 +102,7 @@ class RawSender implements ReplySender {
     this.#head = this.#isIpv6 ? ipv6Head(source, target, ports) : ipv4Head(source, target, ports);
   }
 
-  send(bytes: Uint8Array, start: number, end: number): boolean {
+  send(bytes: Uint8Array, start: number, end: number, ipFields: IpFields = 0): boolean {
     const { arena } = this.#loop;
     const head = this.#head.length;
     const datagramBytes = UDP_BYTES + end - start;
@@ -115,7 +115,12 @@ class RawSender implements ReplySender {
     writeU16(to, PACKET_AT + head - 4, datagramBytes);
     if (this.#isIpv6) {
       writeU16(to, PACKET_AT + 4, datagramBytes);
+      writeU16(to, PACKET_AT, 0x6000 | (tosOf(ipFields) << 4));
+      to[PACKET_AT + 7] = ttlOf(ipFields) || TTL;
       this.#writeChecksum(datagramBytes);
+    } else {
+      to[PACKET_AT + 1] = tosOf(ipFields);
+      to[PACKET_AT + 8] = ttlOf(ipFields) || TTL;
     }
     return this.#sendPacket(packetBytes);
   }

@@ -7,7 +7,7 @@
 // Only the holder of the socket's record lock (lockf(3)) therefore reads. The lock belongs to a
 // process, and ends when that stops reading or dies. It also ends when the process closes any copy
 // of the descriptor, as the runtime does when it starts the successor. So the reader renews it.
-import type { DirectDatagram, ReplySender } from "../../base/net/datagrams.ts";
+import type { DirectDatagram, IpFields, ReplySender } from "../../base/net/datagrams.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "../loop/address.ts";
@@ -27,22 +27,21 @@ import {
   SOL_SOCKET,
 } from "../sys/libc.ts";
 import { endListener } from "../tcp/listening-socket.ts";
+import {
+  CONTROL_BYTES,
+  ControlMessages,
+  IP_ORIGDSTADDR,
+  IPV6_ORIGDSTADDR,
+  receiveIpFields,
+} from "./control-messages.ts";
 import { PktinfoSender, type ReplySocket } from "./pktinfo-sender.ts";
 import { setReceiveBuffer } from "./udp-socket.ts";
 
-const IP_RECVORIGDSTADDR = 20;
-const IPV6_RECVORIGDSTADDR = 74;
-
-/** struct msghdr (recvmsg(2)), its one iovec, the sender's address and one control message. */
+/** struct msghdr (recvmsg(2)), its one iovec, the sender's address and the control messages. */
 const MESSAGE_AT = ARGUMENTS_AT + 512;
 const VECTOR_AT = MESSAGE_AT + 64;
 const NAME_AT = VECTOR_AT + 16;
 const CONTROL_AT = NAME_AT + 32;
-const CONTROL_BYTES = 64;
-/** In struct cmsghdr: length (8 bytes), level, type, then the data. */
-const LEVEL_AT = CONTROL_AT + 8;
-const TYPE_AT = CONTROL_AT + 12;
-const ORIGINAL_AT = CONTROL_AT + 16;
 /** Maximum reads per socket and loop iteration. */
 const READS_MAX = 64;
 const F_ULOCK = 0;
@@ -63,6 +62,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   readonly #isIpv6: boolean;
   readonly #acceptor: UdpAcceptor;
   readonly #halves: Uint16Array;
+  readonly #received = new ControlMessages();
   #state: "reads" | "rests" | "closed" = "reads";
   #renewLockAtMs = 0;
   #awaitsLock = false;
@@ -83,24 +83,30 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   get bytes(): Uint8Array {
     return this.#loop.arena.bytes;
   }
+  get ipFields(): IpFields {
+    return this.#received.ipFields;
+  }
   get from(): OriginalDestination {
     return { address: readAddress(this.bytes, NAME_AT), port: readPort(this.bytes, NAME_AT) };
   }
   get to(): OriginalDestination {
     const { bytes } = this;
-    return { address: readAddress(bytes, ORIGINAL_AT), port: readPort(bytes, ORIGINAL_AT) };
+    return {
+      address: readAddress(bytes, this.#received.originalAt),
+      port: readPort(bytes, this.#received.originalAt),
+    };
   }
   /** The ports and addresses of both ends, as raw sockaddr bytes. */
   get flowKey(): string {
     return this.#isIpv6
-      ? `${this.#text(NAME_AT + 2, 1)}${this.#text(NAME_AT + 8, 8)}${this.#text(ORIGINAL_AT + 2, 1)}${this.#text(ORIGINAL_AT + 8, 8)}`
+      ? `${this.#text(NAME_AT + 2, 1)}${this.#text(NAME_AT + 8, 8)}${this.#text(this.#received.originalAt + 2, 1)}${this.#text(this.#received.originalAt + 8, 8)}`
       : this.#ipv4Key();
   }
   /** Called for every datagram, so it allocates only the string. */
   #ipv4Key(): string {
     const halves = this.#halves;
     const from = (NAME_AT + 2) >> 1;
-    const to = (ORIGINAL_AT + 2) >> 1;
+    const to = (this.#received.originalAt + 2) >> 1;
     return String.fromCharCode(
       halves[from] as number,
       halves[from + 1] as number,
@@ -120,7 +126,12 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   }
   replySender(): ReplySender {
     const sockaddr = (at: number) => this.bytes.subarray(at, at + SOCKADDR_BYTES);
-    return new PktinfoSender(this.#loop, this, sockaddr(NAME_AT), sockaddr(ORIGINAL_AT));
+    return new PktinfoSender(
+      this.#loop,
+      this,
+      sockaddr(NAME_AT),
+      sockaddr(this.#received.originalAt),
+    );
   }
 
   onReady(): void {
@@ -135,7 +146,9 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
       }
       this.#loop.messages++;
       this.end = RECEIVE_AT + count;
-      if (this.#hasOriginal) this.#acceptor.onDatagram(this);
+      const controlBytes = this.#loop.arena.words[(MESSAGE_AT + 40) >> 2] as number;
+      this.#received.read(this.#loop, CONTROL_AT, controlBytes);
+      if (this.#received.originalAt !== 0) this.#acceptor.onDatagram(this);
       if (isPoisoned) this.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
     }
     this.#loop.again(this);
@@ -184,17 +197,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
     words[(VECTOR_AT + 4) >> 2] = 0;
     words[(VECTOR_AT + 8) >> 2] = RECEIVE_BYTES;
     words[(VECTOR_AT + 12) >> 2] = 0;
-    words[LEVEL_AT >> 2] = -1;
     return libc.recvmsg(this.fd, this.#loop.at(MESSAGE_AT), 0);
-  }
-
-  get #hasOriginal(): boolean {
-    const { words } = this.#loop.arena;
-    const level = words[LEVEL_AT >> 2];
-    const type = words[TYPE_AT >> 2];
-    return this.#isIpv6
-      ? level === SOL_IPV6 && type === IPV6_RECVORIGDSTADDR
-      : level === SOL_IP && type === IP_RECVORIGDSTADDR;
   }
 
   /**
@@ -246,12 +249,13 @@ function open(
   const fd = libc.socket(isIpv6 ? AF_INET6 : AF_INET, SOCK_DGRAM | SOCK_FLAGS, 0);
   if (fd < 0) return err(errnoName(loop.errno()));
   setReceiveBuffer(loop, fd);
+  receiveIpFields(loop, fd, isIpv6);
   const level = isIpv6 ? SOL_IPV6 : SOL_IP;
   const isReady =
     setOption(loop, fd, SOL_SOCKET, SO_REUSEPORT, 1) === 0 &&
     (!isTransparent || setTransparent(loop, fd, isIpv6)) &&
     (!isIpv6 || setOption(loop, fd, SOL_IPV6, IPV6_V6ONLY, 1) === 0) &&
-    setOption(loop, fd, level, isIpv6 ? IPV6_RECVORIGDSTADDR : IP_RECVORIGDSTADDR, 1) === 0 &&
+    setOption(loop, fd, level, isIpv6 ? IPV6_ORIGDSTADDR : IP_ORIGDSTADDR, 1) === 0 &&
     libc.bind(fd, loop.at(NAME_AT), writeSockaddr(loop.arena.bytes, NAME_AT, address, port)) === 0;
   if (isReady) return ok(fd);
   const reason = errnoName(loop.errno());

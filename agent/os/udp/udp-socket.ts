@@ -1,6 +1,6 @@
 // A connected UDP socket on our epoll loop, with segmentation offload for sends (UDP_SEGMENT) and
 // receives (UDP_GRO).
-import type { DatagramEvents, DatagramSocket } from "../../base/net/datagrams.ts";
+import type { DatagramEvents, DatagramSocket, IpFields } from "../../base/net/datagrams.ts";
 import { writeSockaddr } from "../loop/address.ts";
 import {
   ARGUMENTS_AT,
@@ -24,6 +24,14 @@ import {
   SOCK_FLAGS,
   SOL_SOCKET,
 } from "../sys/libc.ts";
+import {
+  CONTROL_BYTES,
+  ControlMessages,
+  changeIpFields,
+  receiveIpFields,
+  SOL_UDP,
+  UDP_GRO,
+} from "./control-messages.ts";
 import type { BatchedSocket, DatagramBatch } from "./datagram-batch.ts";
 
 const SOCKADDR_AT = ARGUMENTS_AT + 512;
@@ -31,9 +39,7 @@ const SOCKADDR_AT = ARGUMENTS_AT + 512;
 const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
 /** Maximum reads per socket and loop iteration. */
 const READS_MAX = 64;
-const SOL_UDP = 17;
 const UDP_SEGMENT = 103;
-const UDP_GRO = 104;
 /**
  * Longer datagrams are sent individually. Segments must fit the path MTU, or the kernel rejects the
  * batch.
@@ -50,12 +56,12 @@ const VECTOR_BYTES = 16;
 /** struct msghdr (sendmsg(2)), its control message, its iovecs. */
 const MESSAGE_AT = ARGUMENTS_AT + 1_024;
 const CONTROL_AT = MESSAGE_AT + 64;
-const VECTORS_AT = CONTROL_AT + 32;
+const VECTORS_AT = CONTROL_AT + CONTROL_BYTES;
 /** In struct cmsghdr: length (8 bytes), level, type, then the data. */
 const LEVEL_AT = CONTROL_AT + 8;
 const TYPE_AT = CONTROL_AT + 12;
 const DATA_AT = CONTROL_AT + 16;
-/** CMSG_LEN of two bytes; CMSG_SPACE of two or of four. */
+/** CMSG_LEN of two bytes, and their CMSG_SPACE. */
 const CONTROL_LENGTH = 18;
 const CONTROL_SPACE = 24;
 const SO_SNDBUFFORCE = 32;
@@ -109,16 +115,19 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   #firstBytes = 0;
   #lastBytes = 0;
   #isSegmenting = true;
-  readonly #usesGro: boolean;
+  readonly #isIpv6: boolean;
+  readonly #received = new ControlMessages();
+  /** The current socket options. They rarely change, so most datagrams cost nothing extra. */
+  #ipFields: IpFields = 0;
   #isClosed = false;
 
   private constructor(
     loop: Loop,
     batch: DatagramBatch,
-    { fd, usesGro }: { readonly fd: number; readonly usesGro: boolean },
+    { fd, isIpv6 }: { readonly fd: number; readonly isIpv6: boolean },
     events: DatagramEvents,
   ) {
-    this.#usesGro = usesGro;
+    this.#isIpv6 = isIpv6;
     this.#loop = loop;
     this.#batch = batch;
     this.#fd = fd;
@@ -135,32 +144,34 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     events: DatagramEvents,
   ): UdpSocket | string {
     const { libc } = loop;
-    const family = path.to.address.includes(":") ? AF_INET6 : AF_INET;
-    const fd = libc.socket(family, SOCK_DGRAM | SOCK_FLAGS, 0);
+    const isIpv6 = path.to.address.includes(":");
+    const fd = libc.socket(isIpv6 ? AF_INET6 : AF_INET, SOCK_DGRAM | SOCK_FLAGS, 0);
     if (fd < 0) return errnoName(loop.errno());
     setReceiveBuffer(loop, fd);
     setSendBuffer(loop, fd);
-    const usesGro = path.usesGro === true && setOption(loop, fd, SOL_UDP, UDP_GRO, 1) === 0;
-    if (connect(loop, fd, path)) return new UdpSocket(loop, batch, { fd, usesGro }, events);
+    receiveIpFields(loop, fd, isIpv6);
+    if (path.usesGro === true) setOption(loop, fd, SOL_UDP, UDP_GRO, 1);
+    if (connect(loop, fd, path)) return new UdpSocket(loop, batch, { fd, isIpv6 }, events);
     const reason = errnoName(loop.errno());
     libc.close(fd);
     return reason;
   }
 
   onReady(): void {
-    const { libc, arena } = this.#loop;
+    const { arena } = this.#loop;
     for (let reads = 0; reads < READS_MAX; ) {
       if (this.#isClosed) return;
-      const count = this.#usesGro
-        ? this.#receiveCoalesced()
-        : libc.recv(this.#fd, this.#loop.at(RECEIVE_AT), RECEIVE_BYTES, 0);
+      const count = this.#receive();
       if (count < 0) {
-        if (this.#loop.errno() === EAGAIN) return;
+        const errno = this.#loop.errno();
+        if (errno === EAGAIN) return;
         reads++;
-        this.#events.onRefused();
+        if (errno === ECONNREFUSED) this.#events.onRefused();
+        else this.#events.onNotSent(1);
         continue;
       }
-      reads += this.#deliver(RECEIVE_AT + count, this.#usesGro ? this.#segmentOf(count) : count);
+      this.#received.read(this.#loop, CONTROL_AT, arena.words[(MESSAGE_AT + 40) >> 2] as number);
+      reads += this.#deliver(RECEIVE_AT + count, this.#received.segmentBytes || count);
       if (isPoisoned) arena.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
     }
     this.#loop.again(this);
@@ -178,14 +189,14 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
       const next = Math.min(at + segment, end);
       count++;
       this.#loop.messages++;
-      this.#events.onDatagram(bytes, at, next);
+      this.#events.onDatagram(bytes, at, next, this.#received.ipFields);
       at = next;
     } while (at < end && !this.#isClosed);
     return count;
   }
 
-  #receiveCoalesced(): number {
-    this.#writeMessage(1);
+  #receive(): number {
+    this.#writeMessage(1, CONTROL_BYTES);
     const { words } = this.#loop.arena;
     words[VECTORS_AT >> 2] = this.#loop.at(RECEIVE_AT);
     words[(VECTORS_AT + 4) >> 2] = 0;
@@ -194,28 +205,23 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     return this.#loop.libc.recvmsg(this.#fd, this.#loop.at(MESSAGE_AT), 0);
   }
 
-  /**
-   * The segment size of the last #receiveCoalesced(). The kernel reports it only for several
-   * datagrams.
-   */
-  #segmentOf(count: number): number {
-    const { words } = this.#loop.arena;
-    const hasSegmentSize = words[LEVEL_AT >> 2] === SOL_UDP && words[TYPE_AT >> 2] === UDP_GRO;
-    return hasSegmentSize ? (words[DATA_AT >> 2] as number) : count;
-  }
-
   /** Pointers and sizes are 64 bits; the arena lies below 4 GB. */
-  #writeMessage(vectors: number): void {
+  #writeMessage(vectors: number, controlBytes: number): void {
     const { words } = this.#loop.arena;
     words.fill(0, MESSAGE_AT >> 2, VECTORS_AT >> 2);
     words[(MESSAGE_AT + 16) >> 2] = this.#loop.at(VECTORS_AT);
     words[(MESSAGE_AT + 24) >> 2] = vectors;
     words[(MESSAGE_AT + 32) >> 2] = this.#loop.at(CONTROL_AT);
-    words[(MESSAGE_AT + 40) >> 2] = CONTROL_SPACE;
+    words[(MESSAGE_AT + 40) >> 2] = controlBytes;
   }
 
-  send(bytes: Uint8Array, start: number, end: number): boolean {
+  send(bytes: Uint8Array, start: number, end: number, ipFields: IpFields = 0): boolean {
     if (this.#isClosed) return false;
+    if (ipFields !== this.#ipFields) {
+      this.flush();
+      changeIpFields(this.#loop, this.#fd, this.#isIpv6, this.#ipFields, ipFields);
+      this.#ipFields = ipFields;
+    }
     const length = end - start;
     if (!this.#isSegmenting || length === 0 || length > SEGMENT_BYTES_MAX) {
       this.flush();
@@ -250,8 +256,17 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     if (libc.send(this.#fd, this.#loop.at(at), length, 0) >= 0) return true;
     // ECONNREFUSED refers to an earlier datagram, so this one is retried.
     if (this.#loop.errno() !== ECONNREFUSED) return false;
-    this.#events.onRefused();
+    this.#reportRefusal();
     return libc.send(this.#fd, this.#loop.at(at), length, 0) >= 0;
+  }
+
+  /** Deferred, because the handler may send or close while the batch is being flushed. */
+  #reportRefusal(): void {
+    this.#loop.again({
+      onReady: () => {
+        if (!this.#isClosed) this.#events.onRefused();
+      },
+    });
   }
 
   flush(): void {
@@ -274,14 +289,14 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
       words[word + 2] = isLast ? this.#lastBytes : this.#firstBytes;
       words[word + 3] = 0;
     }
-    this.#writeMessage(queued.length);
+    this.#writeMessage(queued.length, CONTROL_SPACE);
     words[CONTROL_AT >> 2] = CONTROL_LENGTH;
     words[LEVEL_AT >> 2] = SOL_UDP;
     words[TYPE_AT >> 2] = UDP_SEGMENT;
     words[DATA_AT >> 2] = this.#firstBytes;
     if (this.#loop.libc.sendmsg(this.#fd, this.#loop.at(MESSAGE_AT), 0) >= 0) return true;
     const errno = this.#loop.errno();
-    if (errno === ECONNREFUSED) this.#events.onRefused();
+    if (errno === ECONNREFUSED) this.#reportRefusal();
     if (CANNOT_SEGMENT.includes(errno)) this.#isSegmenting = false;
     return false;
   }

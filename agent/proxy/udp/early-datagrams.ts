@@ -1,4 +1,5 @@
 // Buffers the datagrams of a flow whose destination host name is not resolved yet.
+import type { QueuedDatagram } from "../../base/net/datagrams.ts";
 import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
 
 /** Per flow. A thread may have 4,096 such flows per workload. */
@@ -9,14 +10,14 @@ export interface EarlyDeps {
   /** How long datagrams are buffered. */
   readonly keepMs: number;
   /** Called once the name is resolved or has failed to resolve. */
-  send(datagram: Uint8Array): void;
+  send(datagram: QueuedDatagram): void;
   drop(datagrams: number): void;
 }
 
 export class EarlyDatagrams implements Waiter {
   readonly #cluster: UpstreamCluster;
   readonly #deps: EarlyDeps;
-  #buffered: Uint8Array[] = [];
+  #buffered: QueuedDatagram[] = [];
   #bytes = 0;
   #untilMs = 0;
 
@@ -25,16 +26,16 @@ export class EarlyDatagrams implements Waiter {
     this.#deps = deps;
   }
 
-  add(datagram: Uint8Array): void {
+  add(datagram: QueuedDatagram): void {
     const isFirst = this.#buffered.length === 0;
-    const hasRoom = this.#bytes + datagram.length <= EARLY_BYTES_MAX;
+    const hasRoom = this.#bytes + datagram.bytes.length <= EARLY_BYTES_MAX;
     if (!hasRoom || (isFirst && !this.#cluster.wait(this))) {
       this.#deps.drop(1);
       return;
     }
     if (isFirst) this.#untilMs = this.#deps.nowMs() + this.#deps.keepMs;
     this.#buffered.push(datagram);
-    this.#bytes += datagram.length;
+    this.#bytes += datagram.bytes.length;
   }
 
   onAvailable(): void {
@@ -51,7 +52,7 @@ export class EarlyDatagrams implements Waiter {
     if (length > 0) this.#deps.drop(length);
   }
 
-  #take(): Uint8Array[] {
+  #take(): QueuedDatagram[] {
     const buffered = this.#buffered;
     this.#buffered = [];
     this.#bytes = 0;

@@ -1,7 +1,7 @@
 // UDP flows of external clients at a gateway port. All datagrams from one client address and port
 // form a flow. It is authorized when it starts and at each snapshot change, and its route sends it
 // to one backend.
-import type { DirectDatagram } from "../../base/net/datagrams.ts";
+import type { DirectDatagram, IpFields } from "../../base/net/datagrams.ts";
 import { pickDestination, tcpRouteIn } from "../../policy/lookup/match-route.ts";
 import type { Caller } from "../../policy/request-view.ts";
 import { externalCaller } from "../connection/callers.ts";
@@ -41,7 +41,7 @@ export class GatewayFlows {
   take(datagram: DirectDatagram): void {
     const key = datagram.flowKey;
     const flow = this.#flows.get(key) ?? this.#refused.get(key) ?? this.#begin(key, datagram);
-    flow?.take(datagram.bytes, datagram.start, datagram.end);
+    flow?.take(datagram.bytes, datagram.start, datagram.end, datagram.ipFields);
   }
 
   #begin(key: string, datagram: DirectDatagram): GatewayFlow | RefusedFlow | undefined {
@@ -179,9 +179,9 @@ class GatewayFlow implements Flow {
     return this.onward.isOver;
   }
 
-  take(bytes: Uint8Array, start: number, end: number): void {
+  take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     if (this.#limit.refuses(this.#udp.proxy.context.nowMs())) this.#udp.drops.add("rate_limited");
-    else this.onward.take(bytes, start, end);
+    else this.onward.take(bytes, start, end, ipFields);
   }
 
   refresh(inbound: Inbound | undefined): "continues" | "refused" | "over" {

@@ -3,7 +3,7 @@
 // is allowed later, it starts afresh.
 
 import { recordedCall } from "../../base/format/logged-call.ts";
-import type { DatagramSocket } from "../../base/net/datagrams.ts";
+import type { DatagramSocket, IpFields } from "../../base/net/datagrams.ts";
 import { auditPoliciesKey } from "../../observe/logs/policy-log.ts";
 import { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
 import type { Caller } from "../../policy/request-view.ts";
@@ -28,7 +28,9 @@ export interface InboundEnds {
   readonly arrival: Arrival;
   /** The source port of the client's agent, or of a client without an agent. */
   readonly peerPort: number;
-  reply(bytes: Uint8Array, start: number, end: number): boolean;
+  /** Tells a mesh client that the app's port is closed. */
+  refuse?(): void;
+  reply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean;
 }
 
 const zeroCounters = (): FlowCounters => ({ receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 });
@@ -82,10 +84,12 @@ export class InboundFlow implements Flow {
     const fromPort = arrival.is === "plain" ? peerPort : undefined;
     const call = { address, port, from, fromPort, isPublished, isNeighbour };
     const opened = this.#udp.datagrams.callApp(call, {
-      onDatagram: (bytes, start, end) => this.#runProtected(() => this.#onReply(bytes, start, end)),
+      onDatagram: (bytes, start, end, ipFields) =>
+        this.#runProtected(() => this.#onReply(bytes, start, end, ipFields)),
       onRefused: () => {
         this.#isUnreachable = true;
         this.#udp.drops.add("unreachable");
+        this.#runProtected(() => this.#ends.refuse?.());
       },
       onNotSent: (datagrams) => this.#udp.drops.add("not_sent", datagrams),
     });
@@ -96,21 +100,21 @@ export class InboundFlow implements Flow {
     }
   }
 
-  take(bytes: Uint8Array, start: number, end: number): void {
+  take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     if (this.#refusal !== undefined) this.#udp.drops.add("denied");
     else if (this.#limit.refuses(this.lastMs)) this.#udp.drops.add("rate_limited");
-    else if (this.#app?.send(bytes, start, end) === true) {
+    else if (this.#app?.send(bytes, start, end, ipFields) === true) {
       this.#counters.received++;
       this.#counters.receivedBytes += end - start;
       this.#family.received(end - start);
     } else this.#udp.drops.add(this.#app === undefined ? "unreachable" : "not_sent");
   }
 
-  #onReply(bytes: Uint8Array, start: number, end: number): void {
+  #onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#isUnreachable = false;
-    if (!this.#ends.reply(bytes, start, end)) return; // reply() has counted the drop
+    if (!this.#ends.reply(bytes, start, end, ipFields)) return; // reply() has counted the drop
     this.#counters.sent++;
     this.#counters.sentBytes += end - start;
     this.#family.sent(end - start);

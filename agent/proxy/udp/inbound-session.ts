@@ -3,7 +3,12 @@
 //
 //   fresh --HELLO, READY--> ready --connection closed, protocol error, certificate expired--> over
 //     \--REKEY, whose keys go to another session--> over
-import { type DatagramSocket, type SessionRekey, TAG_BYTES } from "../../base/net/datagrams.ts";
+import {
+  type DatagramSocket,
+  type IpFields,
+  type SessionRekey,
+  TAG_BYTES,
+} from "../../base/net/datagrams.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { PeerExpiry } from "../../base/net/peer-expiry.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
@@ -15,7 +20,17 @@ import { arrivalOf } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
 import { handshakeOf, KeyPhases } from "./key-phases.ts";
-import { GREETING_BYTES, HELLO, READY, REKEY, REKEYED, RENEW, RETIRE } from "./session-messages.ts";
+import {
+  GREETING_BYTES,
+  HELLO,
+  READY,
+  REFUSAL_BYTES,
+  REFUSAL_FLOW,
+  REKEY,
+  REKEYED,
+  RENEW,
+  RETIRE,
+} from "./session-messages.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
 
 export interface InboundSessionFacts {
@@ -61,6 +76,17 @@ export class InboundSession extends ErrorBoundary {
     return this.#inbound.workload.identity;
   }
 
+  /** True if a new session may take its place at the limit. */
+  get isEvictable(): boolean {
+    return this.flows.size === 0 || this.#stream.isSilent === true;
+  }
+
+  /** Ends idle flows. An outage does not count as idle time, because the client may still be sending. */
+  sweep(nowMs: number): void {
+    if (this.#stream.isSilent === true) for (const flow of this.flows.all()) flow.lastMs = nowMs;
+    this.flows.endIdle(nowMs - this.#udp.bounds.flowIdleMs);
+  }
+
   protected override opened(): void {}
   protected received(stream: Stream, bytes: Uint8Array, start: number, end: number): void {
     for (let at = start; at < end; at++) this.#greeting.push(bytes[at] as number);
@@ -90,7 +116,8 @@ export class InboundSession extends ErrorBoundary {
     this.#peerPort = port;
     const ports = { from: this.#facts.meshPort, to: port };
     const socket = datagrams.connectAlongside(stream, ports, {
-      onDatagram: (bytes, start, end) => this.#runProtected(() => this.#arrived(bytes, start, end)),
+      onDatagram: (bytes, start, end, ipFields) =>
+        this.#runProtected(() => this.#arrived(bytes, start, end, ipFields)),
       onRefused: () => drops.add("not_sent"),
       onNotSent: (datagrams) => drops.add("not_sent", datagrams),
     });
@@ -103,6 +130,8 @@ export class InboundSession extends ErrorBoundary {
     }
     this.#socket = socket;
     this.#limit.cancel();
+    stream.setUserTimeout?.(this.#udp.bounds.outageMs);
+    stream.watchSilence?.();
     this.#sendMessage(READY);
   }
 
@@ -110,7 +139,7 @@ export class InboundSession extends ErrorBoundary {
     if (this.#stream.write(Uint8Array.of(message), 0, 1) !== 1) this.end();
   }
 
-  #arrived(bytes: Uint8Array, start: number, end: number): void {
+  #arrived(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     const outcome = this.#keys?.open(bytes, start, end) ?? "forged";
     if (outcome !== "opened") {
       this.#udp.drops.add(outcome);
@@ -120,7 +149,7 @@ export class InboundSession extends ErrorBoundary {
     const id = this.#keys?.flow ?? 0;
     const flow = this.flows.get(id) ?? this.#newFlow(id);
     if (flow === undefined) this.#udp.drops.add("connection_limit");
-    else flow.take(bytes, start + PAYLOAD_AT, end - TAG_BYTES);
+    else flow.take(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
   }
 
   #newFlow(id: number): InboundFlow | undefined {
@@ -132,13 +161,20 @@ export class InboundSession extends ErrorBoundary {
       share,
       arrival: this.arrival,
       peerPort,
-      reply: (bytes, start, end) => this.#reply(id, bytes, start, end),
+      refuse: () => this.#refuse(id),
+      reply: (bytes, start, end, ipFields) => this.#reply(id, bytes, start, end, ipFields),
     });
     this.flows.add(id, flow);
     return flow;
   }
 
-  #reply(flow: number, bytes: Uint8Array, start: number, end: number): boolean {
+  #refuse(flow: number): void {
+    const payload = new Uint8Array(REFUSAL_BYTES);
+    new DataView(payload.buffer).setUint32(0, flow);
+    this.#reply(REFUSAL_FLOW, payload, 0, REFUSAL_BYTES, 0);
+  }
+
+  #reply(flow: number, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean {
     const { drops, datagrams } = this.#udp;
     if (this.#keys === undefined || this.#socket === undefined) return false;
     if (end - start > SEALED_PAYLOAD_MAX) {
@@ -150,7 +186,7 @@ export class InboundSession extends ErrorBoundary {
     const { cipher } = this.#keys;
     const sealedEnd = cipher.seal(flow, payload, scratch.bytes, scratch.start);
     if (cipher.isHalfSpent && !this.#hasRequestedRenewal) this.renew();
-    const isSent = this.#socket.send(scratch.bytes, scratch.start, sealedEnd);
+    const isSent = this.#socket.send(scratch.bytes, scratch.start, sealedEnd, ipFields);
     if (!isSent) drops.add("not_sent");
     return isSent;
   }

@@ -2,7 +2,12 @@
 // appear to come from the original destination.
 
 import { recordedCall } from "../../base/format/logged-call.ts";
-import type { DatagramSocket, ReplySender } from "../../base/net/datagrams.ts";
+import type {
+  DatagramSocket,
+  IpFields,
+  QueuedDatagram,
+  ReplySender,
+} from "../../base/net/datagrams.ts";
 import { isLoopback } from "../../base/net/ip-text.ts";
 import type { MeshTarget, OriginalDestination } from "../../base/net/net.ts";
 import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
@@ -49,7 +54,7 @@ export class OutboundFlow implements Flow, SessionUser {
   readonly #ends: OutboundEnds;
   readonly #replySender: ReplySender;
   readonly #startMs: number;
-  readonly #queue: Uint8Array[] = [];
+  readonly #queue: QueuedDatagram[] = [];
   readonly #counters: FlowCounters = { receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 };
   #client: ClientView;
   #cluster: UpstreamCluster;
@@ -88,17 +93,18 @@ export class OutboundFlow implements Flow, SessionUser {
   }
 
   /** Forwards a datagram from the program or the gateway's client. */
-  take(bytes: Uint8Array, start: number, end: number): void {
+  take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
+    if (this.#session?.isSilent === true && this.#hasOtherEndpoint) this.#fail();
     this.#target ??= this.#choose();
-    if (this.#target === undefined) this.#miss(bytes, start, end);
+    if (this.#target === undefined) this.#miss(bytes, start, end, ipFields);
     else if (this.#target.dialOpaque.is !== "mesh")
-      this.#sendPlain(this.#target, bytes, start, end);
+      this.#sendPlain(this.#target, bytes, start, end, ipFields);
     else if (!this.#udp.datagrams.canSeal) this.#drop("cannot_seal");
-    else this.#seal(this.#fromProgram(this.#target.dialOpaque), bytes, start, end);
+    else this.#seal(this.#fromProgram(this.#target.dialOpaque), bytes, start, end, ipFields);
   }
 
-  #miss(bytes: Uint8Array, start: number, end: number): void {
+  #miss(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     if (!this.#cluster.isAwaitingNames) {
       this.#drop("no_healthy_upstream");
       return;
@@ -106,10 +112,11 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#early ??= new EarlyDatagrams(this.#cluster, {
       nowMs: () => this.#udp.proxy.context.nowMs(),
       keepMs: this.#udp.bounds.dialTimeoutMs,
-      send: (datagram) => this.#runProtected(() => this.take(datagram, 0, datagram.length)),
+      send: (early) =>
+        this.#runProtected(() => this.take(early.bytes, 0, early.bytes.length, early.ipFields)),
       drop: (datagrams) => this.#drop("no_healthy_upstream", datagrams),
     });
-    this.#early.add(bytes.slice(start, end));
+    this.#early.add({ bytes: bytes.slice(start, end), ipFields });
   }
 
   /**
@@ -125,12 +132,17 @@ export class OutboundFlow implements Flow, SessionUser {
     return this.#dial.as;
   }
 
+  get #hasOtherEndpoint(): boolean {
+    const target = this.#target;
+    return this.#pinned === undefined && target !== undefined && this.#cluster.hasOtherUp(target);
+  }
+
   #choose(): Target | undefined {
     const hash = this.#cluster.view.hashKey?.ofSource(this.#ends.from.address);
     return this.#pinned ?? this.#cluster.target(this.#cluster.pick([], hash));
   }
 
-  #seal(dial: MeshTarget, bytes: Uint8Array, start: number, end: number): void {
+  #seal(dial: MeshTarget, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     const session = this.#join(dial);
     if (session === undefined) {
       this.#fail();
@@ -138,8 +150,8 @@ export class OutboundFlow implements Flow, SessionUser {
       return;
     }
     const by = session.state === "ready" ? session : this.#stillGood;
-    if (by === undefined) this.#enqueue(session, bytes.slice(start, end));
-    else if (by.send(this.id, bytes, start, end)) this.#passed(end - start);
+    if (by === undefined) this.#enqueue(session, { bytes: bytes.slice(start, end), ipFields });
+    else if (by.send(this.id, bytes, start, end, ipFields)) this.#passed(end - start);
   }
 
   #join(dial: MeshTarget): OutboundSession | undefined {
@@ -160,34 +172,34 @@ export class OutboundFlow implements Flow, SessionUser {
     return before?.state === "retired" && !before.isSpent ? before : undefined;
   }
 
-  #enqueue(session: OutboundSession, datagram: Uint8Array): void {
+  #enqueue(session: OutboundSession, datagram: QueuedDatagram): void {
     const { queueMax, queueBytesMax } = this.#udp.bounds;
     if (this.#queue.length >= queueMax) this.#forgetOldest(session);
-    if (session.queuedBytes + datagram.length > queueBytesMax) {
+    if (session.queuedBytes + datagram.bytes.length > queueBytesMax) {
       this.#drop("queue_full");
       return;
     }
     this.#queue.push(datagram);
-    session.queuedBytes += datagram.length;
+    session.queuedBytes += datagram.bytes.length;
   }
 
   #forgetOldest(session: OutboundSession): void {
-    session.queuedBytes -= this.#queue.shift()?.length ?? 0;
+    session.queuedBytes -= this.#queue.shift()?.bytes.length ?? 0;
     this.#drop("queue_full");
   }
 
   ready(): void {
     const session = this.#session;
     if (session === undefined) return;
-    for (const datagram of this.#queue.splice(0)) {
-      session.queuedBytes -= datagram.length;
-      if (session.send(this.id, datagram, 0, datagram.length)) this.#passed(datagram.length);
+    for (const { bytes, ipFields } of this.#queue.splice(0)) {
+      session.queuedBytes -= bytes.length;
+      if (session.send(this.id, bytes, 0, bytes.length, ipFields)) this.#passed(bytes.length);
     }
   }
 
-  onReply(bytes: Uint8Array, start: number, end: number): void {
+  onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
-    if (!this.#replySender.send(bytes, start, end)) {
+    if (!this.#replySender.send(bytes, start, end, ipFields)) {
       this.#drop("not_sent");
       return;
     }
@@ -221,19 +233,29 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#before?.users.delete(this.id);
     const queued = this.#queue.splice(0);
     if (this.#session !== undefined)
-      this.#session.queuedBytes -= queued.reduce((sum, { length }) => sum + length, 0);
+      this.#session.queuedBytes -= queued.reduce((sum, { bytes }) => sum + bytes.length, 0);
     this.#session = undefined;
     this.#before = undefined;
     this.#plain?.close();
     this.#plain = undefined;
   }
 
-  #sendPlain({ dialOpaque }: Target, bytes: Uint8Array, start: number, end: number): void {
+  #sendPlain(
+    { dialOpaque }: Target,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    ipFields: IpFields,
+  ): void {
     const { datagrams } = this.#udp;
     if (this.#plain === undefined) {
       const opened = datagrams.connect(dialOpaque.address, dialOpaque.port, {
-        onDatagram: (reply, from, to) => this.#runProtected(() => this.onReply(reply, from, to)),
-        onRefused: () => this.#refused(),
+        onDatagram: (reply, from, to, fields) =>
+          this.#runProtected(() => this.onReply(reply, from, to, fields)),
+        onRefused: () => {
+          this.#drop("unreachable");
+          this.onRefused();
+        },
         onNotSent: (lost) => this.#drop("not_sent", lost),
       });
       if (typeof opened === "string") {
@@ -243,15 +265,14 @@ export class OutboundFlow implements Flow, SessionUser {
       }
       this.#plain = opened;
     }
-    if (this.#plain.send(bytes, start, end)) this.#passed(end - start);
+    if (this.#plain.send(bytes, start, end, ipFields)) this.#passed(end - start);
     else this.#drop("not_sent");
   }
 
   /** Without the mesh, the program would have received this ICMP error itself. */
-  #refused(): void {
-    this.#drop("unreachable");
-    const { original, from } = this.#ends;
-    if (this.#cluster.view.undeclared !== undefined) this.#udp.datagrams.refuse(original, from);
+  onRefused(): void {
+    const { original, from, gatewayClient } = this.#ends;
+    if (gatewayClient === undefined) this.#udp.datagrams.refuse(original, from);
   }
 
   #runProtected(task: () => void): void {

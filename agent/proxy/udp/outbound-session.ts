@@ -5,7 +5,8 @@
 //       \--refused, dialTimeoutMs--> over        \--connection closed--> over
 //
 // A ready session replaces its keys in place, so that the app sees no new source port (ADR 109).
-import type { DatagramSocket } from "../../base/net/datagrams.ts";
+// For the same reason it outlasts an outage of up to outageMs (ADR 142).
+import type { DatagramSocket, IpFields } from "../../base/net/datagrams.ts";
 import { TAG_BYTES } from "../../base/net/datagrams.ts";
 import type { MeshTarget, Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
@@ -13,14 +14,27 @@ import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "../../protocol/mesh/datagram-cip
 import { ErrorBoundary } from "../connection/error-boundary.ts";
 import { handshakeOf, KeyPhases } from "./key-phases.ts";
 import { RekeyConnection } from "./rekey-connection.ts";
-import { greeting, HELLO, READY, REKEYED, RENEW, RETIRE } from "./session-messages.ts";
+import {
+  greeting,
+  HELLO,
+  READY,
+  REFUSAL_BYTES,
+  REFUSAL_FLOW,
+  REKEYED,
+  RENEW,
+  RETIRE,
+} from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 export interface SessionUser {
   /** Unique among the thread's flows. */
   readonly id: number;
+  /** The start of its idle timeout. */
+  lastMs: number;
   ready(): void;
-  onReply(bytes: Uint8Array, start: number, end: number): void;
+  /** Called if the app's port is closed. */
+  onRefused(): void;
+  onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void;
   /** Called when the session has ended. */
   lost(code: string): void;
 }
@@ -59,6 +73,11 @@ export class OutboundSession extends ErrorBoundary {
     return this.#keys?.cipher.isSpent === true || this.#keys?.peerExpiry?.isExpired === true;
   }
 
+  /** True while the peer's host does not respond. */
+  get isSilent(): boolean {
+    return this.#stream.isSilent === true;
+  }
+
   /** Requests new keys. A handshake in progress may use the old certificate, so another follows. */
   renew(): void {
     this.#isRenewalDue = true;
@@ -72,7 +91,7 @@ export class OutboundSession extends ErrorBoundary {
     const isDue = this.#isRenewalDue || keys.cipher.isHalfSpent || keys.peerExpiry?.isExpiring;
     if (isDue !== true) return;
     if (this.isSpent || this.users.size === 0) this.retire();
-    else if (this.#rekey === undefined) {
+    else if (this.#rekey === undefined && !this.isSilent) {
       this.#isRenewalDue = false;
       this.#rekey = new RekeyConnection(this.#udp, this.#target, this.#socket.localPort, {
         onHandshake: (handshake) => keys.prepare(handshake),
@@ -96,7 +115,7 @@ export class OutboundSession extends ErrorBoundary {
    * Call it only while the session is ready. Returns false if the datagram was dropped, which is
    * counted.
    */
-  send(flow: number, bytes: Uint8Array, start: number, end: number): boolean {
+  send(flow: number, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean {
     const { drops, datagrams } = this.#udp;
     if (end - start > SEALED_PAYLOAD_MAX) {
       drops.add("too_long");
@@ -106,7 +125,7 @@ export class OutboundSession extends ErrorBoundary {
     const { scratch } = datagrams;
     const payload = { bytes, start, end };
     const sealedEnd = this.#keys.cipher.seal(flow, payload, scratch.bytes, scratch.start);
-    const isSent = this.#socket.send(scratch.bytes, scratch.start, sealedEnd);
+    const isSent = this.#socket.send(scratch.bytes, scratch.start, sealedEnd, ipFields);
     if (!isSent) drops.add("not_sent");
     return isSent;
   }
@@ -129,12 +148,18 @@ export class OutboundSession extends ErrorBoundary {
 
   protected override opened(stream: Stream): void {
     this.#stream = stream;
+    stream.setUserTimeout?.(this.#udp.bounds.outageMs);
     const { datagrams } = this.#udp;
     this.#keys = new KeyPhases(this.#udp, "dialler", handshakeOf(this.#udp, stream));
     const ports = { from: undefined, to: this.#target.port };
     const socket = datagrams.connectAlongside(stream, ports, {
-      onDatagram: (bytes, start, end) => this.#runProtected(() => this.#arrived(bytes, start, end)),
-      onRefused: () => this.#udp.drops.add("not_sent"),
+      onDatagram: (bytes, start, end, ipFields) =>
+        this.#runProtected(() => this.#arrived(bytes, start, end, ipFields)),
+      onRefused: () => {
+        this.#udp.drops.add("not_sent");
+        // The peer has lost the session, and a firewall drops our keepalive probes or its reset.
+        if (this.isSilent) this.#runProtected(() => this.#end("ECONNREFUSED"));
+      },
       onNotSent: (datagrams) => this.#udp.drops.add("not_sent", datagrams),
     });
     if (typeof socket === "string") {
@@ -167,15 +192,23 @@ export class OutboundSession extends ErrorBoundary {
     this.checkKeys();
   }
 
-  #arrived(bytes: Uint8Array, start: number, end: number): void {
+  #arrived(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     const outcome = this.#keys?.open(bytes, start, end) ?? "forged";
     if (outcome !== "opened") {
       this.#udp.drops.add(outcome);
       return;
     }
+    if (
+      this.#keys?.flow === REFUSAL_FLOW &&
+      end - TAG_BYTES - start === PAYLOAD_AT + REFUSAL_BYTES
+    ) {
+      const flow = new DataView(bytes.buffer, bytes.byteOffset).getUint32(start + PAYLOAD_AT);
+      this.users.get(flow)?.onRefused();
+      return;
+    }
     const user = this.users.get(this.#keys?.flow ?? 0);
     if (user === undefined) this.#udp.drops.add("no_flow");
-    else user.onReply(bytes, start + PAYLOAD_AT, end - TAG_BYTES);
+    else user.onReply(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
   }
 
   #runProtected(task: () => void): void {
@@ -192,9 +225,6 @@ export class OutboundSession extends ErrorBoundary {
   }
   protected closed(_stream: Stream, reason: { readonly is: string; readonly code?: string }): void {
     this.#end(reason.code ?? "ended");
-  }
-  onSilence(): void {
-    this.runProtected(() => this.#end("ETIMEDOUT"));
   }
   protected abandon(): void {
     this.#end("bug");

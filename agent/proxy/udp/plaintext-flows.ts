@@ -33,7 +33,7 @@ export class PlaintextFlows extends FlowTable<string, InboundFlow> {
       share,
       arrival: { is: "plain", ...to, ...(identity === undefined ? {} : { caller: identity }) },
       peerPort: from.port,
-      reply: (bytes, start, end) => replySender.send(bytes, start, end),
+      reply: (bytes, start, end, ipFields) => replySender.send(bytes, start, end, ipFields),
     });
     this.add(flowKey, flow);
     return flow;

@@ -24,6 +24,13 @@ export const REKEYED = 4;
 export const greeting = (type: typeof HELLO | typeof REKEY, port: number): Uint8Array =>
   Uint8Array.of(type, port >> 8, port & 255);
 
+/**
+ * No flow has this id. The acceptor sends it in a sealed datagram if the app's port is closed. The
+ * payload is the id of the refused flow, big endian.
+ */
+export const REFUSAL_FLOW = 0;
+export const REFUSAL_BYTES = 4;
+
 /** Close codes that do not indicate a failure. */
 export const NORMAL_CLOSE_CODES: readonly string[] = ["ended", "closed", "retired"];
 /** Our private exporter label (RFC 5705 4). */

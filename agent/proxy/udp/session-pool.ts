@@ -62,6 +62,8 @@ export class SessionPool {
   sweep(nowMs: number): void {
     for (const session of [...this.#sessions.values()]) {
       session.checkKeys();
+      // An outage does not count as idle time.
+      if (session.isSilent) for (const user of session.users.values()) user.lastMs = nowMs;
       if (session.users.size > 0) session.quietSinceMs = nowMs;
       else if (nowMs - session.quietSinceMs >= this.#udp.bounds.flowIdleMs) session.close();
     }

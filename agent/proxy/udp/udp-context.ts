@@ -30,6 +30,8 @@ export interface UdpBounds {
   readonly queueBytesMax: number;
   /** Time for a session to become ready, or to get new keys. Default 5,000. */
   readonly dialTimeoutMs: number;
+  /** The silence of the peer's host that ends a session, at both ends. Default 360,000. */
+  readonly outageMs: number;
   /** Delay before a failed session is dialled again. Default 250. */
   readonly redialMs: number;
   /** How long old keys and retired sessions keep receiving in-flight datagrams. Default 2,000. */
@@ -49,6 +51,7 @@ export const UDP_BOUNDS: UdpBounds = {
   queueMax: 64,
   queueBytesMax: 262_144,
   dialTimeoutMs: 5_000,
+  outageMs: 360_000,
   redialMs: 250,
   lingerMs: 2_000,
   acceptedMax: 1_024,

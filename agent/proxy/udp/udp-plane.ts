@@ -83,11 +83,11 @@ export class UdpPlane {
     const sweep = this.#proxy.context.deadline(() => {
       const nowMs = this.#proxy.context.nowMs();
       sweep.set(nowMs + flowIdleMs / SWEEPS);
+      this.#sessions.sweep(nowMs);
       for (const table of this.#flows.values()) table.endIdle(nowMs - flowIdleMs);
-      for (const session of this.#accepted.all()) session.flows.endIdle(nowMs - flowIdleMs);
+      for (const session of this.#accepted.all()) session.sweep(nowMs);
       this.#plaintextFlows.endIdle(nowMs - flowIdleMs);
       this.#gateways.endIdle(nowMs - flowIdleMs);
-      this.#sessions.sweep(nowMs);
     });
     sweep.set(this.#proxy.context.nowMs() + flowIdleMs / SWEEPS);
   }
@@ -105,7 +105,7 @@ export class UdpPlane {
     const table = this.#tableOf(listener);
     const key = datagram.flowKey;
     const flow = table.get(key) ?? this.#newFlow(datagram, table, workload, isContainer);
-    flow?.take(datagram.bytes, datagram.start, datagram.end);
+    flow?.take(datagram.bytes, datagram.start, datagram.end, datagram.ipFields);
   }
 
   #tableOf(listener: number): FlowTable<string, OutboundFlow> {
@@ -154,7 +154,7 @@ export class UdpPlane {
   /** Handles a plaintext datagram from another host to a workload's UDP port. */
   takePlain(datagram: CapturedDatagram): void {
     const flow = this.#plaintextFlows.get(datagram.flowKey) ?? this.#newPlaintextFlow(datagram);
-    flow?.take(datagram.bytes, datagram.start, datagram.end);
+    flow?.take(datagram.bytes, datagram.start, datagram.end, datagram.ipFields);
   }
 
   /** Handles an external client's datagram to a gateway port. */
@@ -196,7 +196,7 @@ export class UdpPlane {
     if (known !== undefined && known.caller.identity !== identity) known.end();
     const flow =
       this.#plaintextFlows.get(datagram.flowKey) ?? this.#newPlaintextFlow(datagram, identity);
-    flow?.take(datagram.bytes, datagram.start, datagram.end);
+    flow?.take(datagram.bytes, datagram.start, datagram.end, datagram.ipFields);
   }
 
   #newPlaintextFlow(datagram: CapturedDatagram, identity?: string): InboundFlow | undefined {
@@ -244,7 +244,7 @@ export class UdpPlane {
     const { view } = this.#proxy;
     const inbound = view && udpInboundFor(view, arrivalOf(stream));
     const { peerAddress } = stream;
-    const capacity = this.#accepted.admit(peerAddress, ({ flows }) => flows.size === 0);
+    const capacity = this.#accepted.admit(peerAddress, ({ isEvictable }) => isEvictable);
     const isFull = capacity === "none";
     if (inbound === undefined || isFull) {
       const reason =

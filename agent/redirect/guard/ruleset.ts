@@ -256,7 +256,8 @@ function bridgedDnsChains({ backend, chains, families }: RedirectPlan): GuardCha
  */
 const REPLIED_LABEL = 99;
 /** Uses only protocol names built into nft, because minimal hosts have no /etc/protocols. */
-const DROP_QUOTING_ICMP = `meta l4proto { icmp, icmpv6 } ct label ${REPLIED_LABEL} drop`;
+const ICMP = "meta l4proto { icmp, icmpv6 }";
+const DROP_QUOTING_ICMP = `${ICMP} ct label ${REPLIED_LABEL} drop`;
 /** Matches only the original direction, not replies. */
 const LABELLED_DATAGRAM = `meta l4proto udp ct label ${LABEL} ct direction original goto refuse`;
 
@@ -517,7 +518,12 @@ function udpRules(
     ],
     output: [
       rule("meta l4proto udp goto udp_out", ""),
-      ...(form === "copy" ? [] : [rule(DROP_QUOTING_ICMP, "quotes a reply")]),
+      ...(form === "copy"
+        ? []
+        : [
+            rule(`${ICMP} meta skuid ${guard.agentUid} return`, "the agent reports a closed port"),
+            rule(DROP_QUOTING_ICMP, "quotes a reply"),
+          ]),
     ],
     input: [rule("meta l4proto udp goto udp_in", "")],
   };

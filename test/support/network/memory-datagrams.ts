@@ -53,7 +53,7 @@ export class MemoryCable {
     const events = this.sockets.get(path);
     if (events === undefined) return;
     const copy = bytes.slice();
-    events.onDatagram(copy, 0, copy.length);
+    events.onDatagram(copy, 0, copy.length, 0);
     copy.fill(POISON);
   }
 }
@@ -142,5 +142,5 @@ export function captured(
 ): CapturedDatagram {
   const bytes = new TextEncoder().encode(text);
   const flowKey = `${from.address}:${from.port}>${to.address}:${to.port}`;
-  return { flowKey, from, to, bytes, start: 0, end: bytes.length };
+  return { flowKey, from, to, bytes, start: 0, end: bytes.length, ipFields: 0 };
 }

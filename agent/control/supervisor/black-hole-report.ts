@@ -1,0 +1,37 @@
+// Logs the path MTU black holes that data threads find, and reports them to `meshctl check`.
+import type { AgentWarning } from "../../api/session/admin.ts";
+import type { Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { BLACK_HOLE_MS, SMALL_MSS } from "../../base/net/small-mss.ts";
+
+const LISTED_MAX = 5;
+
+export class BlackHoleReport {
+  readonly #deps: { readonly log: Log; readonly timers: Timers };
+  readonly #addresses = new Set<string>();
+
+  constructor(deps: { readonly log: Log; readonly timers: Timers }) {
+    this.#deps = deps;
+  }
+
+  add(address: string): void {
+    if (this.#addresses.has(address)) return;
+    this.#addresses.add(address);
+    this.#deps.timers.after(BLACK_HOLE_MS, () => this.#addresses.delete(address));
+    this.#deps.log.warn("path MTU black hole: large packets are lost, using small TCP segments", {
+      address,
+      mss: SMALL_MSS,
+    });
+  }
+
+  get warning(): AgentWarning | undefined {
+    const all = [...this.#addresses];
+    if (all.length === 0) return undefined;
+    const more = all.length > LISTED_MAX ? ` and ${all.length - LISTED_MAX} more` : "";
+    return {
+      code: "path_mtu_black_hole",
+      message: `path MTU black hole towards ${all.slice(0, LISTED_MAX).join(", ")}${more} within the last hour; mesh connections use small segments, but large datagrams are lost`,
+      hint: `lower the MTU of the interface or route, or let ICMP "packet too big" pass; measure the path with tracepath ${all[0]}`,
+    };
+  }
+}

@@ -1,0 +1,82 @@
+// Tests UDP flows whose session has fallen silent (ADR 142).
+import { expect, test } from "bun:test";
+import {
+  CLIENT_ID,
+  cluster,
+  endpoint,
+  service,
+} from "../../../../test/support/mesh/mesh-fixture.ts";
+import { UdpMesh } from "../../../../test/support/mesh/udp-mesh.ts";
+import type { Stream } from "../../../base/net/net.ts";
+
+function withFlow() {
+  const mesh = new UdpMesh();
+  const streams: Stream[] = [];
+  const dialled: string[] = [];
+  const { network } = mesh.client.plane.context.deps;
+  const dial = network.dial.bind(network);
+  network.dial = (target, handler) => {
+    const stream = dial(target, handler);
+    dialled.push(target.address);
+    streams.push(stream);
+    return stream;
+  };
+  const accept = mesh.called.acceptMesh.bind(mesh.called);
+  mesh.called.acceptMesh = (stream) => {
+    streams.push(stream);
+    accept(stream);
+  };
+  const send = (): void => {
+    mesh.send("x");
+    mesh.settle();
+  };
+  const setSilent = (isSilent: boolean): void => {
+    mesh.cable.fate = () => !isSilent;
+    for (const stream of streams) Object.assign(stream, { isSilent });
+  };
+  send();
+  return { mesh, dialled, send, setSilent };
+}
+
+test("a flow keeps its source port through an outage of five minutes, and its rekey waits", () => {
+  const { mesh, dialled, send, setSilent } = withFlow();
+  setSilent(true);
+  send();
+  mesh.caller.onCertificatesRenewed(new Set([CLIENT_ID]));
+  mesh.settle(300_000);
+  expect(dialled).toHaveLength(1);
+  setSilent(false);
+  send();
+  expect([mesh.atApp.length, mesh.callers.size, dialled.length]).toEqual([2, 1, 2]);
+});
+
+test("a flow with another endpoint leaves a silent session", () => {
+  const { mesh, dialled, send, setSilent } = withFlow();
+  const ports = service().ports.map((port) => ({ ...port, protocol: "udp" as const }));
+  mesh.swapClient({
+    services: [service({ ports })],
+    clusters: [cluster({ endpoints: [0, 1] })],
+    endpoints: [0, 1].map((index) => endpoint(index, { isUdp: true })),
+  });
+  mesh.caller.swap();
+  send();
+  expect(dialled).toEqual(["10.0.0.2"]);
+  setSilent(true);
+  send();
+  send();
+  expect(dialled).toContain("10.0.0.3");
+});
+
+test("a silent session ends if the peer's host refuses its datagrams", () => {
+  const { mesh, dialled, send, setSilent } = withFlow();
+  const dialsAfterRefusal = (): number => {
+    for (const [path, events] of mesh.cable.sockets)
+      if (path.startsWith("10.0.0.2:15008>")) events.onRefused();
+    mesh.settle(1_000);
+    send();
+    return dialled.length;
+  };
+  expect(dialsAfterRefusal()).toBe(1);
+  setSilent(true);
+  expect(dialsAfterRefusal()).toBe(2);
+});
