@@ -44,6 +44,10 @@ function underDeno(runtime: string): void {
     expect(suite("traffic/http", "^(requests|bodies|ends)")).toBeGreaterThanOrEqual(8);
   });
 
+  test("connections and the server session pass a path MTU black hole", () => {
+    expect(suite("traffic/path-mtu", "both directions.*passes new")).toBe(1);
+  });
+
   test("agents and the config server agree on X25519, which is not post-quantum", () => {
     expect(suite("security/key-exchange")).toBe(2);
   });

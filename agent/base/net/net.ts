@@ -207,6 +207,8 @@ export interface StreamHandler {
    * open and loses nothing. Mesh streams only.
    */
   onSilence?(stream: Stream): void;
+  /** One segment to an agent is lost again and again, while its data keeps arriving. May repeat. */
+  onBlackHole?(): void;
   /** Last event. The stream is already closed. */
   onClose(stream: Stream, reason: CloseReason): void;
 }

@@ -125,7 +125,7 @@ function readProgress(loop: Loop, fd: number) {
 }
 
 /** True if the socket holds only out-of-order segments: it uses receive memory, but has nothing to read. */
-export function hasReceiveGap(loop: Loop, fd: number): boolean {
+function hasReceiveGap(loop: Loop, fd: number): boolean {
   const { words } = loop.arena;
   words[LENGTH_AT >> 2] = 4; // only SK_MEMINFO_RMEM_ALLOC
   const got = loop.libc.getsockopt(

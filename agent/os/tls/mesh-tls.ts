@@ -340,6 +340,7 @@ export class MeshTls {
     if (!this.#alpns.includes(target.alpn)) return this.#failSoon(stream, "no_alpn");
     const key = this.#sessionKey(target);
     stream.dialling = { target, key, session: this.#sessions.find(key), issued: undefined };
+    stream.sessionKey = key;
     const begin = (): boolean => this.#connect(stream, target, context);
     // Behind a gateway the queue is per target host, because that host may be the slow one.
     this.#dialQueue.request(target.crossNetwork?.host ?? target.address, target.as, (onDone) => {
@@ -398,6 +399,11 @@ export class MeshTls {
       if (session !== undefined) socket.setSession(session);
       socket.data.opened(socket);
       this.#watchPath(socket);
+    },
+    close: (socket, error) => {
+      // A resumed handshake may be too small to reveal a black hole that caused this reset.
+      if (error !== undefined) this.#sessions.drop(socket.data?.sessionKey);
+      HANDLERS.close(socket, error);
     },
     session: ({ data: { dialling } }, given) => {
       if (dialling !== undefined) dialling.issued = given;

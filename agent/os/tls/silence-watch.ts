@@ -1,4 +1,4 @@
-// Notices within seconds that a dialled mesh peer's host has stopped responding, so that new work can
+// Notices within seconds that a mesh peer's host has stopped responding, so that new work can
 // go elsewhere. It polls TCP_INFO, and never ends the connection: only the kernel's user timeout does.
 //
 // The kernel's own times decide, so a late poll on a starved machine reports nothing. A peer that
@@ -6,7 +6,6 @@
 import type { Timer } from "../../base/clock.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
 import { SOL_TCP, TCP_INFO } from "../sys/libc.ts";
-import { hasReceiveGap } from "../tcp/path-mtu.ts";
 
 /** A peer is silent if it acknowledges no data for this long. */
 const BUSY_SILENCE_MS = 2_000;
@@ -14,6 +13,10 @@ const BUSY_SILENCE_MS = 2_000;
 const IDLE_SILENCE_MS = 4_500;
 const PROBES_MIN = 3;
 const POLL_EVERY_MS = 500;
+/** Timeouts of one segment that indicate a black hole. They take at least 3 s. */
+const BLACK_HOLE_RETRANSMITS = 4;
+/** A reachable peer sends at least a keepalive probe within this time. */
+const SEGMENT_GAP_MAX_MS = 2_000;
 
 // struct tcp_info (linux/tcp.h). Every supported kernel has these fields.
 const RETRANSMITS_AT = 2;
@@ -21,7 +24,8 @@ const PROBES_AT = 3;
 const UNACKED_AT = 24;
 const LAST_DATA_RECEIVED_AT = 52;
 const LAST_ACK_RECEIVED_AT = 56;
-const INFO_BYTES = 64;
+const SEGMENTS_IN_AT = 140;
+const INFO_BYTES = 144;
 const LENGTH_AT = ARGUMENTS_AT + 64;
 const INFO_AT = ARGUMENTS_AT + 128;
 
@@ -33,11 +37,15 @@ export class SilenceWatch {
   /** The time of the first write since a poll found everything acknowledged. */
   #busySinceMs: number | undefined;
   #isSilent = false;
-  /** Since when received data has waited for a lost segment. */
-  #gapSinceMs: number | undefined;
+  readonly #onBlackHole: (() => void) | undefined;
+  #segmentsIn = 0;
+  #segmentInMs = 0;
+  /** True if the peer's packets stopped too during the current retransmissions. */
+  #isOutage = false;
 
-  /** `onSilence` is called once for each period of silence. */
-  constructor(loop: Loop, fd: number, onSilence: () => void) {
+  /** `onSilence` is called once for each period of silence. See StreamHandler for `onBlackHole`. */
+  constructor(loop: Loop, fd: number, onSilence: () => void, onBlackHole?: () => void) {
+    this.#onBlackHole = onBlackHole;
     this.#loop = loop;
     this.#fd = fd;
     this.#onSilence = onSilence;
@@ -81,16 +89,23 @@ export class SilenceWatch {
     const nowMs = loop.nowMs();
     this.#busySinceMs = isBusy ? (this.#busySinceMs ?? nowMs) : undefined;
     const unackedMs = Math.min(quietMs, nowMs - (this.#busySinceMs ?? nowMs));
-    // A path that drops only the peer's large packets still carries its acknowledgements.
-    const noDataMs = words[(INFO_AT + LAST_DATA_RECEIVED_AT) >> 2] as number;
-    const hasGap = noDataMs >= POLL_EVERY_MS && hasReceiveGap(loop, this.#fd);
-    this.#gapSinceMs = hasGap ? (this.#gapSinceMs ?? nowMs) : undefined;
-    const gapMs = Math.min(noDataMs, nowMs - (this.#gapSinceMs ?? nowMs));
     const wasSilent = this.#isSilent;
-    this.#isSilent =
-      gapMs >= BUSY_SILENCE_MS ||
-      (isRetrying && (unackedMs >= BUSY_SILENCE_MS || quietMs >= IDLE_SILENCE_MS));
-    this.#timer = this.#pollAfter(isBusy || hasGap ? 0 : IDLE_SILENCE_MS - quietMs);
+    this.#isSilent = isRetrying && (unackedMs >= BUSY_SILENCE_MS || quietMs >= IDLE_SILENCE_MS);
+    this.#timer = this.#pollAfter(isBusy ? 0 : IDLE_SILENCE_MS - quietMs);
+    if (this.#detectBlackHole(nowMs)) this.#onBlackHole?.();
     if (this.#isSilent && !wasSilent) this.#onSilence();
+  }
+
+  /** Uses the tcp_info of this poll. New data shows that the peer still gets our acknowledgements. */
+  #detectBlackHole(nowMs: number): boolean {
+    const { words, bytes } = this.#loop.arena;
+    const retransmits = bytes[INFO_AT + RETRANSMITS_AT] as number;
+    const segmentsIn = words[(INFO_AT + SEGMENTS_IN_AT) >> 2] as number;
+    if (segmentsIn !== this.#segmentsIn) this.#segmentInMs = nowMs;
+    this.#segmentsIn = segmentsIn;
+    this.#isOutage =
+      retransmits > 0 && (this.#isOutage || nowMs - this.#segmentInMs >= SEGMENT_GAP_MAX_MS);
+    const noDataMs = words[(INFO_AT + LAST_DATA_RECEIVED_AT) >> 2] as number;
+    return retransmits >= BLACK_HOLE_RETRANSMITS && !this.#isOutage && noDataMs < BUSY_SILENCE_MS;
   }
 }

@@ -98,6 +98,8 @@ export class TlsStream implements Stream {
   peerPort = 0;
   /** Undefined for an accepted stream, and after the peer's first byte. */
   dialling: Dialling | undefined;
+  /** The key of a dialled stream in the session cache. */
+  sessionKey = "";
   /** Rejected before its handshake was done, and already reported. */
   isRefused = false;
   readonly #loop: Loop;
@@ -208,8 +210,11 @@ export class TlsStream implements Stream {
   }
   watchSilence(): void {
     if (this.#socket === undefined || this.#isClosed) return;
-    this.#watch ??= new SilenceWatch(this.#loop, this.#socket.fd, () =>
-      this.handler.onSilence?.(this),
+    this.#watch ??= new SilenceWatch(
+      this.#loop,
+      this.#socket.fd,
+      () => this.handler.onSilence?.(this),
+      () => this.handler.onBlackHole?.(),
     );
   }
   /** Adds the stream to `streams` until it closes. */

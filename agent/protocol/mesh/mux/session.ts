@@ -344,12 +344,18 @@ export class MuxSession implements StreamHandler, FrameEvents {
     });
   }
 
+  /** The dialler cannot notice this, and only its next connection can have smaller segments (ADR 142). */
+  onBlackHole(): void {
+    if (this.target === undefined && this.retirement === "none") this.abandon();
+  }
+
   onOpen(connection: Stream): void {
     if (this.#state !== "connecting") return;
     this.#state = "open";
     this.connection = connection;
     this.writer.open(connection);
     connection.handler = this;
+    connection.watchSilence?.();
     this.window.share = shareOf(connection.mesh);
     this.window.update();
     if (this.target === undefined) return;
