@@ -66,6 +66,8 @@ export interface RedirectReconcilerDeps {
   readonly log: Log;
   /** Called after a repair. DNS queries may have bypassed the agent until now. */
   onRepaired?(): void;
+  /** Called once new connections follow this snapshot's selectors. */
+  onApplied?(snapshot: Snapshot): void;
 }
 
 export class RedirectReconciler {
@@ -227,6 +229,7 @@ export class RedirectReconciler {
     this.#snapshot = snapshot;
     const result = await this.#apply(snapshot, isRepair ? undefined : this.#applied);
     this.hasFailed = !result.ok;
+    if (result.ok) this.#deps.onApplied?.(snapshot);
     this.problem = result.ok ? result.value : result.error;
     if (result.ok && !this.isRemoved && !this.isWithheld)
       await this.#old.update(snapshot, isRepair);
@@ -268,7 +271,7 @@ export class RedirectReconciler {
       const hadProblem = this.problem;
       const repaired = await this.#reconcile(this.#snapshot, true);
       if (!repaired.ok && repaired.error !== hadProblem)
-        this.#deps.log.error("failed to restore the redirect rules; trying again every 5 s", {
+        this.#deps.log.error("failed to restore the redirect rules; trying again", {
           reason: repaired.error,
         });
       this.#deps.onRepaired?.();

@@ -74,6 +74,17 @@ export class ClientConnection extends Http2Connection {
     return this.#all.size;
   }
 
+  /** True if the server's limit could make a further request wait for the others to end. */
+  get isAtStreamLimit(): boolean {
+    // A limit of 0 asks for a pause, which further connections would not end.
+    return this.peer.streamsMax > 0 && this.#all.size >= this.peer.streamsMax;
+  }
+
+  /** Assumes the limit of another connection to the same server, until the server sends one. */
+  inheritStreamLimit(other: ClientConnection): void {
+    this.peer.streamsMax = Math.min(this.peer.streamsMax, other.peer.streamsMax || Infinity);
+  }
+
   get isConnecting(): boolean {
     return this.state === "connecting";
   }

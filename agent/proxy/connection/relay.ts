@@ -9,11 +9,11 @@ import {
   type Stream,
   UNPROCESSED,
 } from "../../base/net/net.ts";
-import type { MovedRelay, MovedSide } from "../../base/net/relay-state.ts";
+import { type MovedRelay, type MovedSide, movableOf } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { dueAfter } from "./config.ts";
 import { LateRelayReset } from "./late-reset.ts";
-import type { MovableConnection, OpenConnection } from "./open-connections.ts";
+import type { ChangeOf, MovableConnection, OpenConnection } from "./open-connections.ts";
 import { RelaySide, type SideEvents } from "./relay-side.ts";
 import type { OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
@@ -315,8 +315,11 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   /** Their sender has seen the bytes before its reset acknowledged, so the reset waits for them. */
   #passReset(from: RelaySide, code: string): void {
     if (code === UNPROCESSED) this.flags = "UF";
+    // Only a socket or a mesh stream has delivered all bytes before its reset.
     const isReset =
-      (code === "ECONNRESET" || code === "EPIPE") && from.stream?.isSessionGone !== true;
+      movableOf(from.stream) !== undefined &&
+      (code === "ECONNRESET" || code === "EPIPE") &&
+      from.stream?.isSessionGone !== true;
     const { stream } = this.otherThan(from);
     // A program that is blocked in a write would never read them.
     if (!isReset || from.sendBuffer.unsentBytes > 0 || stream?.hasUndelivered?.(0) !== true) {
@@ -377,6 +380,10 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   }
 
   drain(): void {} // an opaque connection has no safe point to close at; the drain timeout resets it
+
+  onClientsChanged(changeOf: ChangeOf): void {
+    if (this.#down.stream && changeOf(this.#down.stream) === "edited") this.cut();
+  }
 
   onSnapshotChanged(): void {
     if (this.#hooks.reauthorize?.() === false) this.cut();

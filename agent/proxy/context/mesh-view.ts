@@ -201,10 +201,10 @@ export class MeshView {
     return at !== undefined && this.isOwnAddress(address) && !isVirtual(address) ? at : undefined;
   }
 
-  /** True if the kernel would deliver to this host. */
+  /** True if the kernel would deliver to this host. The snapshot's other addresses may have moved. */
   isOwnAddress(address: string): boolean {
     return (
-      this.snapshot.host.addresses.includes(address) || this.#clusterCache.isLocalAddress(address)
+      this.snapshot.host.addresses[0] === address || this.#clusterCache.isLocalAddress(address)
     );
   }
 
@@ -296,6 +296,8 @@ export class ClientView {
   readonly party: Party;
   readonly telemetry: Telemetry | undefined;
   readonly outboundPort: number | undefined;
+  /** `NAMESPACE/NAME`. Undefined: no workload. */
+  readonly workloadName: string | undefined;
   /** The name of its processes in logs. */
   readonly name: string;
   readonly #clusterCache: ClusterCache;
@@ -323,7 +325,8 @@ export class ClientView {
     this.telemetry = (local ?? mesh.snapshot.host).telemetry;
     this.identity = local?.identity ?? mesh.snapshot.host.identity;
     this.outboundPort = local?.outboundPort;
-    this.name = local === undefined ? NO_WORKLOAD : `workload ${local.namespace}/${local.name}`;
+    this.workloadName = local && `${local.namespace}/${local.name}`;
+    this.name = local === undefined ? NO_WORKLOAD : `workload ${this.workloadName}`;
     this.party =
       local === undefined
         ? { ...UNKNOWN_PARTY, principal: this.identity }
