@@ -367,12 +367,21 @@ export class MeshTls {
     const { address, port } = target;
     const from = this.#sources.of(target);
     const mss = this.blackHoles.mssFor(address);
-    const fd = from || mss ? connectFrom(this.#loop, { address, port, mss }, from) : undefined;
+    const to = { address, port, mss };
+    const bound = from && connectFrom(this.#loop, to, from);
+    const fd = bound?.ok === true ? bound : connectFrom(this.#loop, to, undefined);
     if (stream.dialling !== undefined)
       stream.dialling.redial = mss ? undefined : () => this.#connect(stream, target, context);
+    if (fd.ok)
+      stream.whenConnected(fd.value, () => this.#startTls(stream, fd.value, target, context));
+    else this.#failSoon(stream, fd.error);
+    return true;
+  }
+
+  #startTls(stream: TlsStream, fd: number, target: MeshTarget, context: Context): void {
     this.#runtime
       .connect({
-        ...(fd?.ok === true ? { fd: fd.value } : { hostname: address, port }),
+        fd,
         data: stream,
         allowHalfOpen: true,
         tls: {
@@ -383,9 +392,8 @@ export class MeshTls {
         },
         socket: this.#dialHandlers,
       })
-      .catch((error: { code?: string }) => stream.failDial(error.code ?? "ECONNREFUSED"));
+      .catch((error: { code?: string }) => stream.failDial(error.code ?? "ECONNRESET"));
     this.#loop.yieldSoon();
-    return true;
   }
 
   /**
@@ -441,8 +449,8 @@ export class MeshTls {
     this.blackHoles.watch({ address: stream.peerAddress, fd, handshake: stream, redial });
   }
 
-  #failSoon(stream: TlsStream, refusal: MeshRefusal): Stream {
-    this.#loop.again({ onReady: () => stream.failDial(refusal) });
+  #failSoon(stream: TlsStream, code: string): Stream {
+    this.#loop.again({ onReady: () => stream.failDial(code) });
     return stream;
   }
 

@@ -22,6 +22,7 @@ import { unackedBytes } from "../loop/shared-socket.ts";
 import { localEnd, localEndText, setLiveness, setOption } from "../loop/socket.ts";
 import { SOL_TCP, TCP_NOTSENT_LOWAT } from "../sys/libc.ts";
 import { releaseChunk } from "../sys/memory.ts";
+import { TcpStream } from "../tcp/tcp.ts";
 import { type ChainCertificate, certificateFacts, chainOf } from "./client-certificate.ts";
 import { SilenceWatch } from "./silence-watch.ts";
 
@@ -106,6 +107,8 @@ export class TlsStream implements Stream {
   readonly #loop: Loop;
   readonly #view: Buffer;
   #socket: RawSocket | undefined;
+  /** The socket until the runtime gets it. */
+  #connecting: TcpStream | undefined;
   readonly #isWatched: boolean;
   /** Only towards an agent. */
   #watch: SilenceWatch | undefined;
@@ -173,6 +176,24 @@ export class TlsStream implements Stream {
     return this.#isClosed;
   }
 
+  /**
+   * Waits for the connect() of `fd`, which `onConnected` then owns. Bun would report every failure as
+   * ECONNREFUSED, so an outage would look like a peer without an agent.
+   */
+  whenConnected(fd: number, onConnected: () => void): void {
+    const handler: StreamHandler = {
+      ...IGNORE,
+      onOpen: () => {
+        this.#connecting?.handOff();
+        this.#connecting = undefined;
+        onConnected();
+      },
+      onClose: (_, reason) => this.failDial("code" in reason ? reason.code : "ECONNRESET"),
+    };
+    const peer = { address: this.peerAddress, port: this.peerPort };
+    this.#connecting = new TcpStream(this.#loop, fd, handler, peer, true);
+  }
+
   opened(socket: RawSocket): void {
     if (this.#isClosed) {
       socket.terminate();
@@ -226,6 +247,7 @@ export class TlsStream implements Stream {
   #setClosed(): void {
     this.#isClosed = true;
     this.#openStreams?.delete(this);
+    this.#connecting?.reset();
     while (this.#buffered.length > 0) releaseChunk(this.#takeBuffered(), this.#loop);
   }
   /** `run` is called once: the handshake is done, or the connection is gone. */

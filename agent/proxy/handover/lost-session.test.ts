@@ -131,6 +131,16 @@ test("a silent session stays if its requests are in a process that accepts no mo
   expect([mesh.caller.sessions[0]?.isOpen, client.text]).toEqual([true, ""]);
 });
 
+test("a request survives an upgrade that begins while its silent session is being replaced", () => {
+  const { mesh, client, send, respond } = httpMesh();
+  send(POST, client);
+  beginOutage(mesh)();
+  mesh.clock.until(() => mesh.caller.sessions[0]?.isOpen === false);
+  mesh.called.upgrade();
+  mesh.pass(15_000);
+  expect([respond(), client.text.slice(-2)]).toEqual([1, "ok"]);
+});
+
 test("a connection ends as soon as its rebooted peer is reachable", () => {
   const mesh = new MovingMesh({ isManaged: false });
   const { client } = mesh.connect("mesh");

@@ -194,6 +194,7 @@ export class RelayMover implements RelayMoves {
 }
 
 function replyTo({ id }: Resume, holder: LinkHolder): FrameKind {
-  if (id === undefined) return holder === "unreachable" ? FRAME.decline : FRAME.accept;
-  return holder === "other_thread" ? FRAME.misdirected : FRAME.unknown;
+  if (holder === "other_thread") return FRAME.misdirected;
+  if (id !== undefined) return FRAME.unknown;
+  return holder === "unreachable" ? FRAME.decline : FRAME.accept;
 }

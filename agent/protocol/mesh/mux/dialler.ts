@@ -53,6 +53,8 @@ export class MuxDialler {
   readonly #groups = new Map<string, Group>();
   /** The addresses to which SPREAD_EARLY_AT applies. */
   readonly #spreading = new Map<string, Timer>();
+  /** See resumeBeside(). */
+  #replacement: MuxSession | undefined;
 
   constructor(sessionAlpn: string, deps: MuxDiallerDeps & MuxSessionDeps) {
     this.#sessionAlpn = sessionAlpn;
@@ -62,10 +64,21 @@ export class MuxDialler {
   /** Adds the stream to a session, and returns that session. */
   add(stream: MuxStream, target: MeshTarget): MuxSession {
     const { type } = stream.resumeRequest ?? stream;
-    const session = this.#sessionIn(this.#groupFor(target, type === "tcp"));
+    const replacement = stream.resumeRequest && this.#replacement;
+    const session = replacement ?? this.#sessionIn(this.#groupFor(target, type === "tcp"));
     if (session.streamCount === 0 && !session.isConnecting) this.#expireAfter(session, undefined);
     session.add(stream);
     return session;
+  }
+
+  /** See ReplacementDeps. */
+  resumeBeside(request: MuxStream, run: () => void): void {
+    this.#replacement = [...this.sessions.keys()].find((session) => session.has(request));
+    try {
+      run();
+    } finally {
+      this.#replacement = undefined;
+    }
   }
 
   /** Opens a session for TCP streams. `onOpen` is not called if that fails. */

@@ -11,7 +11,7 @@ import {
   WAITS_MAX,
   waitMsOf,
 } from "../../../base/net/relay-state.ts";
-import { type Resume, streamIdIn } from "./frame.ts";
+import { FRAME, type Resume, streamIdIn } from "./frame.ts";
 import type { MuxSession } from "./session.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";
 
@@ -50,7 +50,12 @@ export class LostSessions {
 
   /** Serves a request for a stream of this thread. Returns false if there is no such stream. */
   resume(request: MuxStream, resume: Resume): boolean {
-    const found = this.#find({ ...resume, peer: request.mesh as MeshPeer });
+    const claim = { ...resume, peer: request.mesh as MeshPeer };
+    if (this.#hasSessionToReplace(claim)) {
+      request.closeWith(FRAME.accept);
+      return true;
+    }
+    const found = this.#find(claim);
     if (!request.isAttached) return true; // the request has named its own session
     if (found === "unopened") this.#openLate(request, resume);
     else found?.resumeInPlace(request, resume);
@@ -60,10 +65,13 @@ export class LostSessions {
   /** Parks the relay that another thread has claimed. Returns `none` if nothing stays here. */
   release(claim: LinkClaim, isDraining: boolean): LinkHolder {
     const holder = isDraining ? "unreachable" : "other_thread";
-    if (claim.id === undefined)
-      return this.#open.has(claimKey(claim.lostSession ?? "", claim.peer)) ? holder : "none";
+    if (this.#hasSessionToReplace(claim)) return holder;
     const found = this.#find(claim);
     return found === undefined || (found !== "unopened" && found.tryPark()) ? "none" : holder;
+  }
+
+  #hasSessionToReplace({ id, lostSession = "", peer }: LinkClaim): boolean {
+    return id === undefined && this.#open.has(claimKey(lostSession, peer));
   }
 
   #find({

@@ -44,6 +44,7 @@ type OwnDeps =
   | "onWindowLowered"
   | "progress"
   | "dialResume"
+  | "resumeBeside"
   | "preconnect";
 
 export interface MuxPoolDeps extends MuxDiallerDeps, Omit<MuxSessionDeps, OwnDeps> {
@@ -94,6 +95,7 @@ export class MuxPool implements Network {
       onWindowLowered: () => this.#updateWindows(),
       progress: new Map(),
       preconnect: (target, onOpen) => this.#dialler.preconnect(target, onOpen),
+      resumeBeside: (request, run) => this.#dialler.resumeBeside(request, run),
       dialResume: (target, resume, handler) => this.#open("tcp", target, handler, resume),
     };
     this.#dialler = new MuxDialler(sessionAlpn, this.#deps);
@@ -166,10 +168,14 @@ export class MuxPool implements Network {
 
   #onStream(stream: MuxStream): void {
     if (stream.resumeRequest === undefined) this.#deps.onStream(stream);
-    else if (this.#isDraining || stream.peerExpiry?.isExpired === true)
-      stream.closeWith(FRAME.decline);
-    else if (!this.#lost.resume(stream, stream.resumeRequest))
-      this.#deps.onResumeRequest(stream, stream.resumeRequest);
+    else this.#onResumeRequest(stream, stream.resumeRequest);
+  }
+
+  #onResumeRequest(request: MuxStream, resume: Resume): void {
+    const isExpired = request.peerExpiry?.isExpired === true;
+    if (!isExpired && this.#lost.resume(request, resume)) return;
+    if (isExpired || this.#isDraining) request.closeWith(FRAME.decline);
+    else this.#deps.onResumeRequest(request, resume);
   }
 
   /** See MuxDialler.renewed(). */

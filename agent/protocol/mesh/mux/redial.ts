@@ -29,7 +29,7 @@ export interface RedialEvents<Request> {
   onNotResumed(reason: RedialFailure): void;
 }
 
-const FIRST_RETRY_MS = 25;
+export const FIRST_RETRY_MS = 25;
 const RETRY_MS_MAX = 1_000;
 /**
  * Errors that end the retries. The listener outlives an agent that is being replaced, so they mean
@@ -85,7 +85,8 @@ export class Redial<Request extends Stream> {
     this.#deps = deps;
     this.#events = events;
     this.#unreachableUntilMs =
-      deps.clock.nowMs() + (link.lostSession === undefined ? 0 : userTimeoutMsOf(link.target));
+      deps.clock.nowMs() +
+      (link.isAnnounced || link.lostSession !== undefined ? userTimeoutMsOf(link.target) : 0);
     this.#limit = this.#wait();
     this.#dial();
   }

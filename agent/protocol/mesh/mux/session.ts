@@ -37,7 +37,7 @@ import type { OutputBufferDeps } from "./output-buffer.ts";
 import type { SessionEnd } from "./resumption.ts";
 import { SessionPing } from "./session-ping.ts";
 import { SessionWindow, shareOf } from "./session-window.ts";
-import { requestReplacement } from "./silent-session.ts";
+import { type ReplacementDeps, requestReplacement } from "./silent-session.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";
 import { receiveUrgent } from "./urgent.ts";
 
@@ -63,7 +63,7 @@ interface Lingering {
   readonly endOffset: number;
 }
 
-export interface MuxSessionDeps extends MuxStreamDeps, OutputBufferDeps {
+export interface MuxSessionDeps extends MuxStreamDeps, OutputBufferDeps, ReplacementDeps {
   /** Counts the thread's ended streams whose last frames are not acknowledged. */
   readonly lingering: { count: number };
   /** The names that streams report as their ALPN. */
@@ -203,6 +203,10 @@ export class MuxSession implements StreamHandler, FrameEvents {
     else this.#deps.soon(() => stream.begin(this)); // onOpen must not run inside the dial
   }
 
+  has(stream: MuxStream): boolean {
+    return this.#streams.get(stream.id) === stream;
+  }
+
   replace(stream: MuxStream): void {
     this.#streams.set(stream.id, stream);
   }
@@ -337,7 +341,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
       }
     }
     if (this.#state === "over" || this.#sharedSecret === undefined) return;
-    this.#stopReplacing = requestReplacement({ target, secret }, this.#deps, () => this.abandon());
+    const [first] = this.#streams.values(); // its type selects the kind of session
+    const request = replaceRequest(secret, first?.type);
+    this.#stopReplacing = requestReplacement(target, request, this.#deps, () => this.abandon());
     this.ping.whenReplied(() => {
       this.#stopReplacing?.();
       this.#stopReplacing = undefined;

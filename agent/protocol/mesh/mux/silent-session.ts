@@ -2,31 +2,40 @@
 // Waiting would stall all its streams for TCP's backoff, which grows to two minutes. It would also
 // never end if a firewall has forgotten the flow.
 //
-// The peer must agree first. It may have been upgraded meanwhile, and only the old session still
-// reaches the requests in its old process.
+// The peer's thread that has the streams must agree first, and they all resume in the session that
+// has reached it. After an upgrade no new session does, so the old one stays.
 import type { Timer } from "../../../base/clock.ts";
-import { IGNORE, type MeshTarget, type Stream } from "../../../base/net/net.ts";
-import { replaceRequest } from "./frame.ts";
-import type { RedialDeps } from "./redial.ts";
+import { type CloseReason, IGNORE, type MeshTarget } from "../../../base/net/net.ts";
+import type { Resume } from "./frame.ts";
+import { FIRST_RETRY_MS, type RedialDeps } from "./redial.ts";
+import type { MuxStream } from "./stream.ts";
 
 const RETRY_MS = 1_000;
 
-/** Calls `onAgreed` at most once. The result stops the attempts. */
+export interface ReplacementDeps extends Pick<RedialDeps<MuxStream>, "timers" | "dialResume"> {
+  /** Sends the requests to resume that `run` makes in the session of `request`. */
+  resumeBeside(request: MuxStream, run: () => void): void;
+}
+
+/** `request` is a replaceRequest(). Calls `onAgreed` at most once. The result stops the attempts. */
 export function requestReplacement(
-  session: { readonly target: MeshTarget; readonly secret: string },
-  deps: Pick<RedialDeps<Stream>, "timers" | "dialResume">,
+  target: MeshTarget,
+  request: Resume,
+  deps: ReplacementDeps,
   onAgreed: () => void,
 ): () => void {
   let retry: Timer | undefined;
-  let attempt: Stream;
+  let attempt: MuxStream;
+  const retryAfter = (ms: number): void => {
+    attempt.reset();
+    retry = deps.timers.after(ms, dial);
+  };
+  const onOpen = (): void =>
+    attempt.isRetiring ? retryAfter(FIRST_RETRY_MS) : deps.resumeBeside(attempt, onAgreed);
+  const onClose = (_: unknown, reason: CloseReason): void =>
+    retryAfter("code" in reason && reason.code === "misdirected" ? FIRST_RETRY_MS : RETRY_MS);
   const dial = (): void => {
-    attempt = deps.dialResume(session.target, replaceRequest(session.secret), {
-      ...IGNORE,
-      onOpen: onAgreed,
-      onClose: () => {
-        retry = deps.timers.after(RETRY_MS, dial);
-      },
-    });
+    attempt = deps.dialResume(target, request, { ...IGNORE, onOpen, onClose });
   };
   dial();
   return () => {

@@ -4,10 +4,11 @@ import { expect, test } from "bun:test";
 import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { muxFrame } from "../../../../test/support/network/mux-frames.ts";
 import { connectTcp, streamWorld } from "../../../../test/support/network/mux-pair.ts";
-import type { Stream } from "../../../base/net/net.ts";
+import { IGNORE, type Stream } from "../../../base/net/net.ts";
 import type { MovedLink } from "../../../base/net/relay-state.ts";
-import { WINDOW_BUDGET_LIMITS } from "../../../base/net/window-budget.ts";
+import { BUFFER_BYTES_MIN, WINDOW_BUDGET_LIMITS } from "../../../base/net/window-budget.ts";
 import { FRAME, WINDOW_BYTES, WINDOW_BYTES_MAX } from "./frame.ts";
+import { shareOf } from "./session-window.ts";
 import { IDLE_AFTER_MS } from "./window-tuner.ts";
 
 const BODY = new Uint8Array(40e6);
@@ -66,7 +67,10 @@ test("a slow reader's window does not grow", () => {
   };
   client.send(BODY);
   clock.pass(4_000);
-  expect([server.bytesReceived > 1e6, budget.used]).toEqual([true, 0]);
+  expect([server.bytesReceived > 1e6, budget.used]).toEqual([
+    true,
+    WINDOW_BYTES - BUFFER_BYTES_MIN,
+  ]);
 });
 
 test("an idle stream returns its window to the budget, grows again, and returns it when it closes", () => {
@@ -87,9 +91,43 @@ test("a stalled reader holds no more than its window, which stays counted", () =
   server.stream?.pause();
   client.send(BODY);
   clock.pass(4 * IDLE_AFTER_MS);
-  expect(BODY.length - client.unsentBytes).toBe(WINDOW_BYTES + budget.used);
+  expect(BODY.length - client.unsentBytes).toBe(BUFFER_BYTES_MIN + budget.used);
   server.stream?.resume();
   clock.until(() => server.bytesReceived === 2 * BODY.length);
+});
+
+test("beside a large backlog, a stalled reader holds 4 KiB, and one that reads fills a long link again", () => {
+  const { client, server, budget, clock, transfer } = linkOf(40, 25_000);
+  budget.addBacklog(50 << 20, shareOf(server.stream?.mesh));
+  client.send("x");
+  clock.pass(100);
+  server.stream?.pause();
+  client.send(BODY);
+  clock.pass(1_000);
+  expect(BODY.length - client.unsentBytes).toBe(BUFFER_BYTES_MIN);
+  server.keepsText = false;
+  server.stream?.resume();
+  clock.until(() => server.bytesReceived > BODY.length);
+  expect(transfer(client, server)).toBeGreaterThan(0.9);
+});
+
+test("the backlog of another service does not slow a transfer", () => {
+  const { client, server, budget, transfer } = linkOf(40, 25_000);
+  budget.addBacklog(50 << 20, "another service");
+  expect(transfer(client, server)).toBeGreaterThan(0.9);
+});
+
+test("a peer that grants credit and acknowledges nothing cannot exceed its share of the budget", () => {
+  const { server, near, clock, budget } = linkOf(1, 1e6);
+  near.handler = IGNORE;
+  const credit = muxFrame(FRAME.credit, 1, WINDOW_BYTES_MAX / 2);
+  for (let i = 0; i < 9; i++) {
+    near.write(credit, 0, credit.length);
+    server.send(BODY.subarray(0, WINDOW_BYTES_MAX / 2));
+    clock.pass(50);
+  }
+  expect([server.closed, server.unsentBytes > 0]).toEqual([undefined, true]);
+  expect(budget.used).toBeLessThan(WINDOW_BUDGET_LIMITS.peerBytesMax + 1e6);
 });
 
 test("a peer that has used up its share transfers with the initial window", () => {
@@ -107,7 +145,7 @@ test("the unread bytes of a restored stream count against the budget", () => {
     { unread: new Uint8Array(WINDOW_BYTES + 1_000) },
     undefined,
   );
-  expect(budget.used).toBe(1_000);
+  expect(budget.used).toBe(WINDOW_BYTES + 1_000 - BUFFER_BYTES_MIN);
   stream.reset();
   expect(budget.used).toBe(0);
 });
