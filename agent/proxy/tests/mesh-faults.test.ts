@@ -1,7 +1,7 @@
 // Injects socket faults into exchanges through two agents, at every step of every stream: the
 // client's, the app's and those between the agents. faults.test.ts does the same for one agent.
 import { describe, expect, test } from "bun:test";
-import { countLeft } from "../../../test/support/base/buffer-leaks.ts";
+import { countLent } from "../../../test/support/base/buffer-leaks.ts";
 import { SCENARIOS, type Scenario } from "../../../test/support/http/exchange-scenarios.ts";
 import { Hop, type Wire } from "../../../test/support/http/one-hop.ts";
 import {
@@ -63,7 +63,9 @@ function run(scenario: Scenario, wire: Wire, at: number, fault: Fault | undefine
   const hop = new Hop(scenario.makeApp(), { way: "mesh", wire, protocol, config: DEADLINES });
   const steps = new Steps(at, fault);
   steps.watch(hop.mesh.fabric, (step) => steps.reach(step));
-  const lent = [hop.mesh.client, hop.mesh.server].map(countLeft);
+  const lent = [hop.mesh.client, hop.mesh.server].map((host) =>
+    countLent(host.plane.context.buffers),
+  );
   for (const part of scenario.clientSteps) {
     if (typeof part === "string") hop.send(part);
     else part(hop);
@@ -108,6 +110,9 @@ function checkFailed(
   // simulation has no kernel.
   const open = fault.is === "peer_falls_silent" ? failed.steps.open : 0;
   expect({ ...where, open: failed.steps.open }).toEqual({ ...where, open });
+  if (open > 0) return; // frames for the silent peer are still backlog
+  for (const { muxBudget, proxyBudget } of [hop.mesh.client, hop.mesh.server])
+    expect([where, muxBudget.backlog, proxyBudget.backlog]).toEqual([where, 0, 0]);
 }
 
 describe.each(WIRES)("over: %s", (wire) => {

@@ -12,7 +12,7 @@ const READERS = Number(process.env["STALLED_READERS"] ?? 1_500);
 const MEMBERS = ["a", "b"] as const;
 const LIMIT_MS = 600_000;
 /** All namespaces share the machine's TCP memory, which the programs alone would exhaust. */
-const SMALL_BUFFERS = ["net.ipv4.tcp_rmem=4096 16384 16384", "net.ipv4.tcp_wmem=4096 16384 16384"];
+const SMALL_BUFFERS = ["net.ipv4.tcp_rmem=4096 32768 262144", "net.ipv4.tcp_wmem=4096 16384 65536"];
 const CASES = [
   ["HTTP2", "GET", 100],
   ["HTTP", "PUT", 1],
@@ -50,7 +50,7 @@ timed(isFullTier && (await canRun("stalled requests")), `${READERS} stalled requ
       async () => {
         mesh = await Mesh.up([], ["--access-log", "errors"], [], undefined, async (hosts) => {
           // A few HTTP/2 connections need no limit, and keep their speed.
-for (const host of streams === 1 ? MEMBERS : [])
+          for (const host of streams === 1 ? MEMBERS : [])
             await hosts.run(host, ["sysctl", "-qw", ...SMALL_BUFFERS], { uid: 0 });
         });
         const { hosts } = mesh;

@@ -470,7 +470,10 @@ describe("an HTTP/2 app", () => {
     expect(heads).toEqual([1, 1, 1]);
     for (const app of apps.slice(1)) app.headers(1, [[":status", "204"]]);
     settle(mesh, 40);
-    expect(client.take().sort()).toEqual(["HEADERS 3 :status=204 END", "HEADERS 5 :status=204 END"]);
+    expect(client.take().sort()).toEqual([
+      "HEADERS 3 :status=204 END",
+      "HEADERS 5 :status=204 END",
+    ]);
   });
 
   test("without an agent is dialled in HTTP/2 if its port declares that", () => {
