@@ -20,6 +20,7 @@ import {
   retriesStatus,
 } from "../../resilience/retry.ts";
 import { SendBuffer } from "../buffers/send-buffer.ts";
+import { SYN_RETRIES_MS } from "../connection/config.ts";
 import type { PreambleBytes, UpstreamPreamble } from "../connection/upstream-preamble.ts";
 import { FAILURES, type Failure } from "../upstream/failure.ts";
 import type { HttpUpstream, Target, UpstreamListener } from "../upstream/http-upstream.ts";
@@ -500,12 +501,15 @@ export class Attempts implements Waiter {
     const cluster = plan?.cluster;
     if (cluster === undefined || cluster.view.limits.isConnectTimeoutSet === true) return false;
     const code = failure === FAILURES.connect_failure ? (this.transportFailure ?? "") : "";
+    // Without a pooled connection, only this timeout shows the outage.
+    const synLimitMs =
+      failure === FAILURES.connect_timeout ? this.#exchange.startMs + SYN_RETRIES_MS : 0;
     return (
       (failure === FAILURES.connect_timeout ||
         code === "host_down" ||
         UNREACHABLE.includes(code)) &&
       (connection.outlastsOutages === true || this.#hasLeftSilent) &&
-      this.#context.nowMs() < cluster.outageLimitMs &&
+      this.#context.nowMs() < Math.max(cluster.outageLimitMs, synLimitMs) &&
       this.#sendBuffer.isReplayable
     );
   }

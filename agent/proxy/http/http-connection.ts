@@ -70,8 +70,7 @@ export class HttpConnection
   }
 
   get outlastsOutages(): boolean {
-    const isReused = this.#requests > 1 || this.#stream.wireProtocol !== undefined;
-    return isReused && this.#handler.isTransparent === true;
+    return this.#handler.isTransparent === true;
   }
 
   #borrow(): Exchange {

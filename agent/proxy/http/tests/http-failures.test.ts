@@ -56,14 +56,14 @@ describe("upstream failures", () => {
     expect(mesh.client.count("istio_requests_total", { response_flags: "UF,URX" })).toBe(1);
   });
 
-  test("a dial that hangs is abandoned after connectTimeoutMs", () => {
+  test("a dial that hangs is repeated for as long as a SYN would be", () => {
     const mesh = withRoute(forwardRoute({ retry: undefined }));
     mesh.fabric.silent.add("10.0.0.2:15008");
     const client = dial(mesh);
     client.send(GET);
-    settle(mesh, 9_900);
+    settle(mesh, 126_900);
     expect(client.text).toBe("");
-    settle(mesh, 300);
+    settle(mesh, 12_000);
     expect(client.text).toStartWith("HTTP/1.1 503 ");
     expect(mesh.client.slots.read(10)).toBe(0);
   });
