@@ -95,9 +95,15 @@ function countBorrowed(context: HttpContext): () => number {
   return () => borrowed;
 }
 
+/** Removes the framing of each correct chunk of a long body, because queued content is merged. */
+const joinLongChunks = (text: string): string =>
+  text.replace(/\r\n([\da-f]+)\r\n(x+)/g, (chunk, size: string, content: string) =>
+    Number.parseInt(size, 16) === content.length ? content : chunk,
+  );
+
 /** Returns the data that the client received, independent of its split into frames. */
 function outcome(hop: AnyHop): unknown {
-  if (hop instanceof ClientHop) return hop.client.text;
+  if (hop instanceof ClientHop) return joinLongChunks(hop.client.text);
   const streams = new Map<string, string>();
   for (const line of hop.client.seen) {
     const [, kind = "", id = "", rest = ""] = /^(\S+) ?(\d*) ?(.*)$/s.exec(line) ?? [];
