@@ -10,12 +10,19 @@ export const CALLER_SYSCTLS = [
 
 export const pathOf = (sysctl: string): string => `/proc/sys/${sysctl.replaceAll(".", "/")}`;
 
+/**
+ * Must be off, for IPv6 too. If two redirected connections would collide, NAT changes the later
+ * one's source port. Early demultiplexing has by then given its SYN to the earlier one's socket.
+ */
+const EARLY_DEMUX = "net.ipv4.tcp_early_demux";
+
 /** Prints the sysctls that stay off, one per line. A host without IPv6 lacks one of them. */
 const SET = `for f in ${CALLER_SYSCTLS.map(pathOf).join(" ")}; do
   [ -e $f ] || continue
   [ "$(cat $f)" = 1 ] || (echo 1 >$f) 2>/dev/null
   [ "$(cat $f)" = 1 ] || echo $f
-done`;
+done
+(echo 0 >${pathOf(EARLY_DEMUX)}) 2>/dev/null || true`;
 
 /**
  * Returns a warning if a sysctl stays off, otherwise undefined. systemd units may not write to

@@ -181,6 +181,14 @@ def source_port(port):
     return listener.accept()[1][1] == client.getsockname()[1]
 
 
+def shared_source_port(port):
+    """Runs twice. Linux also picks one source port for two destinations by itself."""
+    listener, client = listen(port), connect(port, REUSE, source_port=25000 + port // 100)
+    time.sleep(40)  # outlasts the other connect()
+    client.sendall(b"x")
+    return listener.accept()[0].recv(1)
+
+
 def privileged_port(port):
     listener, ends = listen(port), []
     for source in 0, 700, 0, 1023, 1024:

@@ -40,6 +40,8 @@ const BARE = {
   close_with_unread: "0 ECONNRESET",
   write_after_close: "EPIPE",
   reset_after_end: "12000 EOF",
+  shared_source_port: "x",
+  "shared_source_port:TCP": "x",
   late_response: "4 EOF",
   late_request: "4 EOF",
   connect_in_outage: "1 EOF",
