@@ -4,7 +4,8 @@
 /** A host asks for this much of its demand, and renews at RENEW_PART. That leaves over ten minutes. */
 const LEASE_MS = 900_000;
 const RENEW_PART = 0.75;
-const DEMAND_WINDOW_MS = 60_000;
+/** The higher average counts, so a lease grows fast and shrinks slowly. */
+const DEMAND_WINDOWS_MS = [3_000, 60_000];
 /** A short burst counts as the demand of this time. */
 const DEMAND_MS_MIN = 2_000;
 
@@ -26,16 +27,17 @@ export class Lease {
   /** The tokens that the leader lets this host keep. */
   size = 0;
   /** Exponentially weighted sums of the demand, and of the time since it began. */
-  #demand = 0;
-  #demandMs = 0;
+  readonly #averages = DEMAND_WINDOWS_MS.map((windowMs) => ({ windowMs, demand: 0, ms: 0 }));
   #requested = 0;
   #requestedAtMs = Number.NEGATIVE_INFINITY;
 
   /** Adds the tokens that requests have asked for in `passedMs`. */
   sample(demand: number, passedMs: number): void {
-    const weight = this.#demand < 1 ? 0 : Math.exp(-passedMs / DEMAND_WINDOW_MS);
-    this.#demand = this.#demand * weight + demand;
-    this.#demandMs = this.#demandMs * weight + passedMs;
+    for (const average of this.#averages) {
+      const weight = average.demand < 1 ? 0 : Math.exp(-passedMs / average.windowMs);
+      average.demand = average.demand * weight + demand;
+      average.ms = average.ms * weight + passedMs;
+    }
   }
 
   /** Returns the size to ask for. */
@@ -59,6 +61,7 @@ export class Lease {
   }
 
   get #wanted(): number {
-    return Math.ceil((LEASE_MS * this.#demand) / Math.max(DEMAND_MS_MIN, this.#demandMs));
+    const rates = this.#averages.map(({ demand, ms }) => demand / Math.max(DEMAND_MS_MIN, ms));
+    return Math.ceil(LEASE_MS * Math.max(...rates));
   }
 }

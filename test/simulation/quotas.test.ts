@@ -214,6 +214,15 @@ test.each([
   },
 );
 
+test("a lease follows a rise of the demand within seconds", async () => {
+  const mesh = new SimulatedQuotas({ servers: 1 }).setRate(monthly(1_000_000));
+  const hosts = threeHosts(mesh);
+  await offer(mesh, hosts, 3, 60);
+  await offer(mesh, hosts, 100, 10);
+  mesh.kill();
+  expect(await offer(mesh, hosts, 100, 600)).toEqual(all(60_000));
+});
+
 test("a long outage admits only the leases, and the budget holds across it", async () => {
   const mesh = new SimulatedQuotas({ servers: 1 }).setRate(monthly(10_000), false);
   const hosts = threeHosts(mesh);
