@@ -8,6 +8,7 @@ import { type Budget, KeyedRateLimiter } from "../base/keyed-rate-limiter.ts";
 import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
 import type { HostRevocations } from "../control/state/host-revocations.ts";
+import { FIXED_WINDOWS } from "../base/net/window-budget.ts";
 import type { ThreadKeys } from "../control/supervisor/thread-messages.ts";
 import { rootOf } from "../io/trust-anchor.ts";
 import { webSocketKeys } from "../os/sys/websocket-keys.ts";
@@ -70,7 +71,7 @@ export class WorkloadApiServer {
       now: () => clock.nowMs(),
       arrivals: { messages: 0 },
       timers,
-      budget: { acquire: () => 0, charge() {}, release() {} },
+      budget: FIXED_WINDOWS,
       stage: { bytes: new Uint8Array(STAGE_BYTES), start: 0, end: STAGE_BYTES },
       webSocketKeys,
       bug: (cause) => log.error("internal error in the Workload API", { cause: stackOf(cause) }),

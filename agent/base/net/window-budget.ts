@@ -60,6 +60,16 @@ export const WINDOW_BUDGET_LIMITS = { bytesMax: 128 << 20, peerBytesMax: 64 << 2
  */
 export const HTTP2_BUDGET_LIMITS = { ...WINDOW_BUDGET_LIMITS, bytesMax: 96 << 20 } as const;
 
+/** For connections outside the data path: their windows neither grow nor shrink. */
+export const FIXED_WINDOWS: WindowBudget = {
+  acquire: () => 0,
+  charge() {},
+  release() {},
+  addBacklog() {},
+  bufferBytesMax: 65_536,
+  isBacklogged: () => false,
+};
+
 export class SharedWindowBudget implements WindowBudget {
   readonly #config: WindowBudgetConfig;
   readonly #deps: WindowBudgetDeps;

@@ -6,7 +6,7 @@
 
 import type { Clock } from "../../base/clock.ts";
 import type { KeepaliveTimes } from "../../base/net/net.ts";
-import type { WindowBudget } from "../../base/net/window-budget.ts";
+import { FIXED_WINDOWS } from "../../base/net/window-budget.ts";
 import { TimerWheel } from "../../base/timer-wheel.ts";
 import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
 import {
@@ -185,10 +185,7 @@ export class Loop implements Clock {
    */
   lingeringStreams = 0;
   /** Limits the reads of plain TCP streams, and their queues in the kernel. */
-  budget: Pick<WindowBudget, "bufferBytesMax" | "addBacklog"> = {
-    bufferBytesMax: 65_536,
-    addBacklog() {},
-  };
+  budget = FIXED_WINDOWS;
   /** Called before a stream's close() sends a reset. */
   onReset: (fd: number) => void = () => {};
   /**

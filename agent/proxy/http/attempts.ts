@@ -71,6 +71,7 @@ interface AttemptedRequest extends UpstreamListener {
   readonly grpc: GrpcCall;
   readonly isRequestSent: boolean;
   readonly requestBytes: number;
+  readonly startMs: number;
   readonly timing: RequestTiming | undefined;
   isLogin: boolean;
   /** Called when an attempt has failed, and the next one follows in `waitMs`. */
