@@ -4,6 +4,7 @@
 
 import type { CallRecord } from "../../api/telemetry/recorded-calls.ts";
 import { SLACK_MS, type Timer } from "../../base/clock.ts";
+import type { LinkHolder } from "../../base/net/relay-state.ts";
 import { releaseThreadSlots } from "../../base/slots.ts";
 import type { FileContent } from "../../io/state-files.ts";
 import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
@@ -342,14 +343,9 @@ export class DataThreads {
       case "only_movable":
         this.#deps.onMoving?.(thread, message);
         return;
-      case "link_released": {
-        const isRecalled = message.holder === "unreachable" && this.#autoscaler?.recall(thread);
-        this.#deps.onMoving?.(
-          thread,
-          isRecalled ? { ...message, holder: "other_thread" } : message,
-        );
+      case "link_released":
+        this.#deps.onMoving?.(thread, { ...message, holder: this.#recall(thread, message.holder) });
         return;
-      }
       case "audit":
         this.#deps.writeAudit(message.owner, message.lines);
         return;
@@ -512,6 +508,10 @@ export class DataThreads {
     );
     return (await Promise.all(all)).flat();
   }
+  #recall(thread: Thread, holder: LinkHolder): LinkHolder {
+    return holder === "unreachable" && this.#autoscaler?.recall(thread) ? "other_thread" : holder;
+  }
+
   /** Resumes autoscaling after a failed upgrade. */
   resume(): void {
     if (this.#whenDrained === undefined) this.#autoscaler?.resume();

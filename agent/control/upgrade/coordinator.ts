@@ -59,7 +59,12 @@ export class UpgradeCoordinator {
     this.#predecessor = deps.predecessor;
     this.moves = new RelayMoves(
       { relaysMax: options.connectionsMax, kept: deps.inherited.filter(holdsRelays) },
-      { ...deps, slots, threads: () => threads.all },
+      {
+        ...deps,
+        slots,
+        threads: () => threads.all,
+        hasOldProcesses: () => !this.generations.older.isEmpty,
+      },
     );
     this.generations = makeGenerations(options, {
       ...deps,

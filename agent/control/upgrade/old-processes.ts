@@ -78,6 +78,10 @@ export class OldProcesses {
   }
 
   /** Oldest first. */
+  get isEmpty(): boolean {
+    return this.#all.size === 0;
+  }
+
   get status(): readonly OldProcessStatus[] {
     return [...this.#all]
       .flatMap(({ pid, report }) => {

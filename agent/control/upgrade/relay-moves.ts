@@ -29,6 +29,8 @@ export interface RelayMovesDeps {
   readonly log: Log;
   readonly slots: Slots;
   threads(): readonly HandoverThread[];
+  /** They may have outlived the predecessor. */
+  hasOldProcesses(): boolean;
 }
 
 /**
@@ -147,7 +149,8 @@ export class RelayMoves {
     let repliesLeft = threads.length;
     this.#releases.set(requestId, (holder) => {
       if (holder !== "none") done(holder);
-      else if (--repliesLeft === 0) done(this.hasInbox ? "unreachable" : "none");
+      else if (--repliesLeft === 0)
+        done(this.hasInbox || this.#deps.hasOldProcesses() ? "unreachable" : "none");
     });
     for (const { handle } of threads) handle.send({ type: "release_link", requestId, claim });
     return { cancel: () => void this.#releases.delete(requestId) };

@@ -79,17 +79,16 @@ test("a response that the app ends with a close during an outage arrives whole",
   expect([client.text.includes("last words"), client.closed]).toEqual([true, undefined]);
 });
 
-test("late in an outage, a request waits on an open connection, and fails on a new one", () => {
+test("late in an outage, requests wait for its end", () => {
   const { mesh, client, send, respond } = httpMesh();
   const endOutage = beginOutage(mesh);
   mesh.pass(10_000);
   send(POST, client);
   const late = send(POST);
-  mesh.pass(110_000);
-  expect(late.text).toStartWith("HTTP/1.1 503");
+  mesh.pass(300_000);
   endOutage();
   mesh.pass(12_000);
-  expect([respond(), client.text.slice(-2)]).toEqual([1, "ok"]);
+  expect([respond(), client.text.slice(-2), late.text.slice(-2)]).toEqual([2, "ok", "ok"]);
 });
 
 test.each([

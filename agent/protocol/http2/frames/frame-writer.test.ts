@@ -4,9 +4,9 @@ import { TestWindowBudget } from "../../../../test/support/base/window-budget.ts
 import { SeededRandom } from "../../../base/clock.ts";
 import type { Stream } from "../../../base/net/net.ts";
 import { FRAME } from "./frame.ts";
+import { FrameBuffers } from "./frame-buffers.ts";
 import { FrameReader } from "./frame-reader.ts";
 import { FrameWriter } from "./frame-writer.ts";
-import { FrameBuffers } from "./frame-buffers.ts";
 
 /** A fake stream that accepts up to `takes` bytes per write, and keeps copies. */
 class Peer {
