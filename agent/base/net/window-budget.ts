@@ -20,6 +20,8 @@ export interface WindowBudget {
   addBacklog(bytes: number, share?: string): void;
   /** The most that a connection should read at once: from BUFFER_BYTES_MIN to 64 KiB. */
   readonly bufferBytesMax: number;
+  /** False if the backlog leaves no room for copies that are only kept for a retry. */
+  readonly allowsRetryBuffers: boolean;
   /** True if this share's base windows must shrink to `bufferBytesMax`. */
   isBacklogged(share: string): boolean;
 }
@@ -32,9 +34,11 @@ export const BUFFER_BYTES_MIN = 4_096;
  */
 export const KERNEL_BYTES = 1 << 20;
 /** From these sizes of the backlog on, base windows shrink, then reads too, and then both are minimal. */
-const BACKLOG_BYTES = { high: 12 << 20, higher: 24 << 20, highest: 40 << 20 } as const;
+const BACKLOG_BYTES = { high: 8 << 20, higher: 16 << 20, highest: 24 << 20 } as const;
 /** A share with less keeps its windows, so that other services' slow readers do not slow it down. */
 const SHARE_BACKLOG_BYTES = 512 << 10;
+/** Far above the other steps, because a lost retry costs more than a small read. */
+const RETRY_BACKLOG_BYTES = 64 << 20;
 /** Beyond this backlog, no share is spared. */
 const ALL_SHARES_BYTES = 96 << 20;
 
@@ -67,6 +71,7 @@ export const FIXED_WINDOWS: WindowBudget = {
   release() {},
   addBacklog() {},
   bufferBytesMax: 65_536,
+  allowsRetryBuffers: true,
   isBacklogged: () => false,
 };
 
@@ -114,6 +119,10 @@ export class SharedWindowBudget implements WindowBudget {
     const bytes = this.#backlogBytes;
     if (bytes < BACKLOG_BYTES.higher) return 65_536;
     return bytes < BACKLOG_BYTES.highest ? 16_384 : BUFFER_BYTES_MIN;
+  }
+
+  get allowsRetryBuffers(): boolean {
+    return this.#backlogBytes < RETRY_BACKLOG_BYTES;
   }
 
   isBacklogged(share: string): boolean {

@@ -16,11 +16,11 @@ export class BufferPool {
   readonly #free: Uint8Array[][] = CLASSES.map(() => []);
   /** Test builds overwrite returned buffers to expose use after free. */
   readonly #poisons: boolean;
-  readonly #budget: Pick<WindowBudget, "addBacklog" | "bufferBytesMax">;
+  readonly #budget: Pick<WindowBudget, "addBacklog" | "allowsRetryBuffers">;
 
   constructor(
     config: { poisons: boolean },
-    budget: Pick<WindowBudget, "addBacklog" | "bufferBytesMax">,
+    budget: Pick<WindowBudget, "addBacklog" | "allowsRetryBuffers">,
   ) {
     this.#budget = budget;
     this.#poisons = config.poisons;
@@ -35,7 +35,7 @@ export class BufferPool {
 
   /** False if the backlog leaves no room for a buffer of this size that is only kept for a retry. */
   mayRetain(bytes: number): boolean {
-    return bytes <= BUFFER_BYTES_MIN || this.#budget.bufferBytesMax > BUFFER_BYTES_MIN;
+    return bytes <= BUFFER_BYTES_MIN || this.#budget.allowsRetryBuffers;
   }
 
   #allocate(bytes: number): Uint8Array {

@@ -8,9 +8,9 @@ import { SendBuffer } from "./send-buffer.ts";
 const stream = { write: (_, start, end) => end - start } as Stream;
 
 test.each([
-  [60_000, 30, true],
-  [4_000, 50, true],
-  [5_000, 50, false],
+  [60_000, 60, true],
+  [4_000, 70, true],
+  [5_000, 70, false],
 ])(
   "a request of %d bytes can be retried at a backlog of %d MiB: %p",
   (bytes, mib, isReplayable) => {
