@@ -32,6 +32,8 @@ export interface Cluster {
   readonly port: number;
   readonly subset: string | undefined;
   readonly endpoints: readonly number[];
+  /** Not in `endpoints`: only calls to their own addresses reach them. */
+  readonly unreadyEndpoints?: readonly number[] | undefined;
   /**
    * Connections are passed through to one host's agent and are closed when that host dies, because
    * the two ends cannot detect each other's silence.
@@ -216,6 +218,8 @@ export interface Endpoint {
   /** The gossip member whose health applies to it. Undefined: no agent runs there. */
   readonly host?: string | undefined;
   readonly slots: EndpointSlots;
+  /** See Cluster.unreadyEndpoints. */
+  readonly isUnready?: true | undefined;
   /** Accepts datagrams on that port, not connections. */
   readonly isUdp?: true | undefined;
   /**
@@ -223,6 +227,10 @@ export interface Endpoint {
    */
   readonly lookup?: NameLookup | undefined;
 }
+
+/** Returns the indices of a cluster's ready and unready endpoints. */
+export const allEndpointsOf = ({ endpoints, unreadyEndpoints }: Cluster): readonly number[] =>
+  unreadyEndpoints === undefined ? endpoints : [...endpoints, ...unreadyEndpoints];
 
 /**
  * Returns every address that identifies this endpoint, as seen from `host`. An address that `host`

@@ -3,7 +3,7 @@
 // choice fails a handshake, and never leads to plaintext.
 
 import { addTo } from "../../agent/base/add-to.ts";
-import { formatListenAddress, parseListenAddress } from "../../agent/base/net/listen-address.ts";
+import { formatListenAddress } from "../../agent/base/net/listen-address.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { type CatalogHost, claimOf } from "./catalog.ts";
 
@@ -15,7 +15,6 @@ export interface WorkloadPort {
   readonly service: string;
   /** `NAMESPACE/ACCOUNT` */
   readonly account: string;
-  readonly isReady: boolean;
   /** The Workload's title. */
   readonly document: string;
 }
@@ -108,12 +107,9 @@ function candidatesFor(port: WorkloadPort, claimants: readonly Claimant[]): read
     )
     .map((claimant) => ({ ...claimant, ports: claimant.ports.filter((p) => isSamePort(p, port)) }))
     .filter(({ ports }) => ports.length > 0);
-  // An unready workload has no endpoint, so agents would not redirect its port.
-  const rankOf = ({ ports, isHeld }: Claimant): number =>
-    2 * Number(ports.some(({ isReady }) => isReady)) + Number(isHeld);
   return declaring
     .filter(({ ports }) => hasReplica(ports, declaring[0]?.ports ?? []))
-    .sort((a, b) => rankOf(b) - rankOf(a) || b.lastProof - a.lastProof)
+    .sort((a, b) => Number(b.isHeld) - Number(a.isHeld) || b.lastProof - a.lastProof)
     .map(({ host }) => host);
 }
 
@@ -145,45 +141,4 @@ function rejectionOf(
     return [{ document: port.document, path: "", reason, severity: "warning" }];
   }
   return [];
-}
-
-/**
- * Gives a ready host the other addresses of its Workload's unready hosts. A floating address moves
- * when its app fails, and must stay redirected until the next host reports it.
- */
-export function withUnreadyAddresses(
-  hosts: ReadonlyMap<string, CatalogHost>,
-  placed: readonly string[],
-  readyNames: readonly string[],
-): ReadonlyMap<string, CatalogHost> {
-  if (readyNames.length === placed.length) return hosts;
-  const ready = new Map(
-    readyNames.flatMap((name) => hosts.get(name) ?? []).map((host) => [host.name, host]),
-  );
-  const [host] = ready.values();
-  const unready = placed
-    .filter((name) => !ready.has(name))
-    .flatMap((name) => hosts.get(name) ?? []);
-  const taken = new Set(ready.values().flatMap(({ addresses }) => addresses));
-  const added = new Set(
-    unready.flatMap(({ addresses }) => addresses.slice(1).filter((address) => !taken.has(address))),
-  );
-  if (host === undefined || added.size === 0) return hosts;
-  // A port stays excluded only if it is excluded on every host that has the address.
-  const conflicts = unready
-    .flatMap(({ portConflicts = [] }) => portConflicts)
-    .filter((conflict) => {
-      const { address } = parseListenAddress(conflict);
-      return (
-        added.has(address) &&
-        unready.every(
-          (other) => !other.addresses.includes(address) || other.portConflicts?.includes(conflict),
-        )
-      );
-    });
-  return ready.set(host.name, {
-    ...host,
-    addresses: [...host.addresses, ...added],
-    portConflicts: [...new Set([...(host.portConflicts ?? []), ...conflicts])],
-  });
 }

@@ -78,7 +78,8 @@ function declaredAddresses(
         if (
           endpoint.portConflicts?.includes(
             formatListenAddress(listenAddress.address, listenAddress.port),
-          ) !== true
+          ) !== true &&
+          !(endpoint.isUnready && found.has(keyOf(listenAddress)))
         )
           found.set(keyOf(listenAddress), { endpoint, service: name });
     }

@@ -139,14 +139,17 @@ test("two namespaces may use equivalent protocol names for one external port", (
   expect(areAccepted("HTTP", "HTTP2")).toBe(false);
 });
 
-test("a workload with a probe has endpoints where its app is ready", () => {
+test("a workload with a probe has unready endpoints where its app is not ready", () => {
   const found = view(
     [workload("v1", { hosts: ["a", "b"], services: [HTTP], probe: { tcpSocket: { port: 9080 } } })],
     [{ ...host("a", "10.0.0.1"), ready: ["default/v1", "default/v2"] }, host("b", "10.0.0.2")],
   );
   if (!found.ok) throw new Error("refused");
   const endpoints = found.value.endpoints.get("reviews.default.mesh") ?? [];
-  expect(endpoints.map(({ address }) => address)).toEqual(["10.0.0.1"]);
+  expect(endpoints.map(({ address, isUnready }) => [address, isUnready])).toEqual([
+    ["10.0.0.1", undefined],
+    ["10.0.0.2", true],
+  ]);
   expect(found.value.warnings).toEqual([]);
 });
 
@@ -180,6 +183,7 @@ test("a headless service has no virtual IP, lists hosts that are not ready, and 
   const { services, endpoints, warnings } = found.value;
   expect(services[0]).toMatchObject({ name: "peers", vip4: "", vip6: "", isHeadless: true });
   expect(endpoints.get("peers.default.mesh")?.map((one) => one.host)).toEqual(["a", "b"]);
-  expect(endpoints.get("reviews.default.mesh")).toEqual([]);
+  expect(endpoints.get("reviews.default.mesh")).toMatchObject([{ isUnready: true }]);
+  expect(endpoints.get("peers.default.mesh")?.some(({ isUnready }) => isUnready)).toBe(false);
   expect(warnings).toMatchObject([{ document: "Workload default/v2", path: "spec.services[0]" }]);
 });

@@ -15,7 +15,7 @@ import {
 import { addTo } from "../../agent/base/add-to.ts";
 import { parseListenAddress } from "../../agent/base/net/listen-address.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
-import { type WorkloadPort, withAddressOwners, withUnreadyAddresses } from "./address-owners.ts";
+import { type WorkloadPort, withAddressOwners } from "./address-owners.ts";
 import type { Catalog, CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
 import { addDiscovered } from "./discovered.ts";
 import type { Draft, Gathered } from "./draft.ts";
@@ -71,14 +71,20 @@ function formerOwners(hosts: readonly CatalogHost[]): ReadonlySet<string> {
   return new Set(former.map(({ name }) => name));
 }
 
-/** Moves these hosts' endpoints to the end. Of two endpoints at one address and port, agents use the first, with its host's health. */
-const moveToEnd = (
+/**
+ * Moves these hosts' endpoints to the end, followed by the unready ones. Of two endpoints at one
+ * address and port, agents use the first, with its host's health.
+ */
+function moveToEnd(
   hosts: ReadonlySet<string>,
   endpoints: readonly CatalogEndpoint[],
-): readonly CatalogEndpoint[] =>
-  hosts.size > 0 && endpoints.some(({ host }) => hosts.has(host))
-    ? endpoints.toSorted((a, b) => Number(hosts.has(a.host)) - Number(hosts.has(b.host)))
+): readonly CatalogEndpoint[] {
+  const rankOf = ({ host, isUnready }: CatalogEndpoint): number =>
+    (isUnready ? 2 : 0) + Number(hosts.has(host));
+  return endpoints.some((endpoint) => rankOf(endpoint) > 0)
+    ? endpoints.toSorted((a, b) => rankOf(a) - rankOf(b))
     : endpoints;
+}
 
 /** Leaves room for the service's host and the unit's own fields. */
 const ENDPOINTS_BYTES_MAX = UNIT_BYTES_MAX - 1_024;
@@ -153,11 +159,7 @@ function gather(input: CatalogInput): Gathered {
   const networks = networksOfHosts(workloads);
   const { unready = new Set<string>() } = input;
   const gathered: Gathered = { drafts: new Map(), errors: [], warnings: [], networks, unready };
-  const hosts = withAddressOwners(
-    input.hosts,
-    declaredPorts(gathered, workloads),
-    gathered.warnings,
-  );
+  const hosts = withAddressOwners(input.hosts, declaredPorts(workloads), gathered.warnings);
   for (const document of workloads) addWorkload(gathered, document, hosts);
   if ([...gathered.drafts.values()].some(({ isHeadless }) => isHeadless))
     for (const document of workloads) warnAboutMixedHeadless(gathered, document);
@@ -172,7 +174,7 @@ function gather(input: CatalogInput): Gathered {
 }
 
 /** Returns a lookup of the ports on a host. Few meshes share an address, so the index is lazy. */
-function declaredPorts(gathered: Gathered, workloads: readonly ResourceDocument[]) {
+function declaredPorts(workloads: readonly ResourceDocument[]) {
   const byHost = new Map<string, ResourceDocument[]>();
   return (host: CatalogHost): readonly WorkloadPort[] => {
     if (byHost.size === 0)
@@ -182,14 +184,13 @@ function declaredPorts(gathered: Gathered, workloads: readonly ResourceDocument[
       const [{ namespace }, spec] = [document.metadata, readWorkload(document)];
       const account = `${namespace}/${spec.serviceAccount}`;
       if (noEndpointReason(host, host.name, account) !== undefined) return [];
-      return (spec.services ?? []).flatMap(({ name, ports, headless }) =>
+      return (spec.services ?? []).flatMap(({ name, ports }) =>
         ports.map((port) => ({
           port: port.targetPort ?? port.port,
           isUdp: isUdpPort(port),
           service: serviceHostOf(name, namespace),
           account,
           document: titleOf(document),
-          isReady: headless === true || isReady(document, spec, host, gathered),
         })),
       );
     });
@@ -269,15 +270,14 @@ function placementOf(
     warnings.push({ document: titleOf(document), path, reason, severity: "warning" });
     return false;
   });
-  const ready = placed.filter((name) => isReady(document, spec, hosts.get(name), gathered));
-  const readyHosts = withUnreadyAddresses(hosts, placed, ready);
   // The members of a headless service must find each other before any of them is ready.
   const endpoints = (spec.services ?? []).map(({ ports, headless }) =>
     endpointsOn(
       document,
-      headless === true ? placed : ready,
-      headless === true ? hosts : readyHosts,
+      placed,
+      hosts,
       ports.map((port) => ({ ...port, number: port.port })),
+      (host) => headless === true || isReady(document, spec, host, gathered),
     ),
   );
   const placement = {
@@ -311,6 +311,7 @@ function endpointsOn(
   names: readonly string[],
   hosts: ReadonlyMap<string, CatalogHost>,
   ports: readonly ListenedPort[],
+  isReadyOn: (host: CatalogHost | undefined) => boolean,
 ): CatalogEndpoint[] {
   const { namespace, name: workload, labels = {} } = document.metadata;
   const { serviceAccount, weight = 1 } = readWorkload(document);
@@ -332,6 +333,7 @@ function endpointsOn(
         ...(isUdpPort(port) ? { isUdp: true as const } : {}),
       })),
       hasAgent: true,
+      ...(isReadyOn(host) ? {} : { isUnready: true as const }),
       ...(otherAddresses.length === 0 ? {} : { otherAddresses }),
       ...portConflictsOf(host, ports),
     };
@@ -361,20 +363,19 @@ function addSelected(
       );
     if (isDiscovered || !isPicked) continue;
     const account = `${metadata.namespace}/${spec.serviceAccount}`;
-    const ready = spec.hosts.filter(
-      (name) =>
-        noEndpointReason(hosts.get(name), name, account) === undefined &&
-        isReady(document, spec, hosts.get(name), gathered),
+    const placed = spec.hosts.filter(
+      (name) => noEndpointReason(hosts.get(name), name, account) === undefined,
     );
     const own = new Map(Object.entries(spec.ports ?? {}));
     const listened = ports.map((port) => ({
       ...port,
       targetPort: own.get(port.name) ?? port.targetPort,
     }));
+    const endpoints = endpointsOn(document, placed, hosts, listened, (host) =>
+      isReady(document, spec, host, gathered),
+    );
     for (const written of names)
-      gathered.drafts
-        .get(canonicalHost(written))
-        ?.endpoints.push(...endpointsOn(document, ready, hosts, listened));
+      gathered.drafts.get(canonicalHost(written))?.endpoints.push(...endpoints);
   }
 }
 

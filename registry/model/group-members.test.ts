@@ -88,10 +88,12 @@ spec: { hosts: [a], serviceAccount: ${account}, process: { user: x } }
   expect(members(workload("vms", "other"))).toEqual([]);
 });
 
-test("with a probe, only hosts whose app is ready are endpoints", () => {
+test("with a probe, only hosts whose app is ready are ready endpoints", () => {
   const hosts = [host("a", "default/web"), host("b", "default/web", ["default/vms"])];
   const { endpoints } = meshOf(GROUP.replace("PROBE", PROBE), ...hosts);
-  expect(endpoints.map(({ address }) => address)).toEqual(["10.0.0.2"]);
+  expect(endpoints.filter(({ isUnready }) => !isUnready).map(({ address }) => address)).toEqual([
+    "10.0.0.2",
+  ]);
 });
 
 test("a host is in at most one group, and in none if a Workload covers all its other processes", () => {

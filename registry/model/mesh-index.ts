@@ -24,6 +24,7 @@ export class MeshIndex {
   readonly resources: readonly ResourceDocument[];
   readonly services: ReadonlyMap<string, CatalogService>;
   readonly #endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
+  readonly #readyEndpoints = new Map<string, readonly CatalogEndpoint[]>();
   readonly #workloads = new Map<string, WorkloadFacts>();
   readonly #byIdentity = new Map<string, WorkloadFacts[]>();
   readonly #hostByIdentity = new Map<string, string>();
@@ -63,15 +64,22 @@ export class MeshIndex {
   get hostCount(): number {
     return this.#hostByIdentity.size;
   }
-  /** By the service's host. */
+  /** By the service's host. Includes the unready ones. */
   get endpoints(): ReadonlyMap<string, readonly CatalogEndpoint[]> {
     return this.#endpoints;
   }
   get workloads(): IterableIterator<WorkloadFacts> {
     return this.#workloads.values();
   }
+  /** The service's ready endpoints. Each call returns the same array, so callers can memoize. */
   endpointsOf(service: string): readonly CatalogEndpoint[] {
-    return this.#endpoints.get(service) ?? [];
+    const known = this.#readyEndpoints.get(service);
+    if (known !== undefined) return known;
+    const all = this.#endpoints.get(service);
+    if (all === undefined) return [];
+    const ready = all.filter(({ isUnready }) => !isUnready);
+    this.#readyEndpoints.set(service, ready);
+    return ready;
   }
 }
 

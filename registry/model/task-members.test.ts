@@ -91,7 +91,7 @@ function meshOf(documents: readonly ResourceDocument[], tasks: readonly Discover
   };
 }
 
-test("each selected task is a Workload on its host, and an endpoint while it is ready", () => {
+test("each selected task is a Workload on its host, and an endpoint with the task's readiness", () => {
   const starting = { isReady: false, cgroups: [] };
   const docker = { cgroups: [], container: "mesos-c4" };
   const { sent, endpoints, reasons } = meshOf(
@@ -101,8 +101,9 @@ test("each selected task is a Workload on its host, and an endpoint while it is 
   expect(sent.map((one) => readWorkload(one).process)).toEqual([
     ...[{ cgroups: ["mesos/c1"] }, { cgroups: [] }, { cgroups: [] }, { container: "mesos-c4" }],
   ]);
+  expect(endpoints?.map(({ isUnready = false }) => isUnready)).toEqual([false, false, true, true]);
   expect(endpoints).toMatchObject(
-    [31_001, 31_004].map((targetPort) => ({
+    [31_001, 31_004, 31_002, 31_003].map((targetPort) => ({
       host: "vm1",
       serviceAccount: "api",
       hasAgent: true,

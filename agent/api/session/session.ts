@@ -191,7 +191,9 @@ export interface CatalogEndpoint {
   readonly ports: readonly EndpointPort[];
   /** False for endpoints without an agent (WorkloadEntry): dialled in plaintext. */
   readonly hasAgent: boolean;
-  /** Further addresses that the host has or had, and those of the Workload's unready hosts. */
+  /** Load balancing skips it. Calls to its addresses still reach it, with mTLS. */
+  readonly isUnready?: true;
+  /** Further addresses that the host has or had. */
   readonly otherAddresses?: readonly string[];
   /**
    * Port conflicts: those of these addresses and ports that another program or host has

@@ -1,6 +1,6 @@
 // Splits a compiled snapshot into a core and parts. Each part is a group of services with its
 // clusters and endpoints.
-import type { Cluster, Endpoint } from "../clusters.ts";
+import { allEndpointsOf, type Cluster, type Endpoint } from "../clusters.ts";
 import type { SidecarScope } from "../local-workload.ts";
 import { type Part, type Renumbering, renumbered } from "../lookup/snapshot-parts.ts";
 import { hiddenKey, type Service, type Snapshot } from "../snapshot.ts";
@@ -40,7 +40,7 @@ export function splitServices(
   const ofCluster = clusters.map(({ service }) => ofService[service] ?? core);
   const ofEndpoint = endpoints.map(() => core);
   clusters.forEach((cluster, at) => {
-    for (const index of cluster.endpoints) ofEndpoint[index] = ofCluster[at] ?? core;
+    for (const index of allEndpointsOf(cluster)) ofEndpoint[index] = ofCluster[at] ?? core;
   });
   const owners = { service: ofService, cluster: ofCluster, endpoint: ofEndpoint };
   const local = {

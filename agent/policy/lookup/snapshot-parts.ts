@@ -72,7 +72,8 @@ export function renumbered<T>(value: T, to: Renumbering): T {
   for (const name in copy) {
     const field = copy[name];
     if (typeof field === "number") copy[name] = numberAt(name, field, to);
-    else if (name === "endpoints" && Array.isArray(field)) copy[name] = field.map(to.endpoint);
+    else if ((name === "endpoints" || name === "unreadyEndpoints") && Array.isArray(field))
+      copy[name] = field.map(to.endpoint);
     else if (typeof field === "object") copy[name] = renumbered(field, to);
   }
   return copy as T;

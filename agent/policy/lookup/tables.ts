@@ -6,7 +6,7 @@ import { SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
 import { hostLabel, parseServerName } from "../../api/session/mesh-wire.ts";
 import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
 import { formatListenAddress } from "../../base/net/listen-address.ts";
-import { addressesOf, type Endpoint } from "../clusters.ts";
+import { addressesOf, allEndpointsOf, type Endpoint } from "../clusters.ts";
 import { defaultHttpRoute, defaultTcpRoute } from "../default-route.ts";
 import type { InboundPort } from "../local-workload.ts";
 import { wireName } from "../match/hosts.ts";
@@ -332,9 +332,11 @@ export class Tables {
     const isThere = (index: number): boolean =>
       endpoints[index]?.port === port && (endpoints[index]?.isUdp === true) === isUdp;
     if (typeof there === "number") return isThere(there) ? there : undefined;
-    if (this.#opened !== undefined) return this.#firstOf(there.filter(isThere));
-    for (const index of there) if (isThere(index)) return index;
-    return undefined;
+    let found = there.filter(isThere);
+    // A ready workload may have taken over the address and port of an unready one.
+    if (found.length > 1 && found.some((at) => endpoints[at]?.mesh && !endpoints[at]?.isUnready))
+      found = found.filter((at) => !endpoints[at]?.isUnready);
+    return this.#opened === undefined ? found[0] : this.#firstOf(found);
   }
 
   #findByServerName(serverName: string, isUdp: boolean): InboundAt | undefined {
@@ -402,7 +404,7 @@ export class Tables {
     for (const wantsSubset of [false, true]) {
       clusters.forEach((cluster, i) => {
         if ((cluster.subset !== undefined) !== wantsSubset) return;
-        for (const endpoint of cluster.endpoints)
+        for (const endpoint of allEndpointsOf(cluster))
           if (byEndpoint[endpoint] === -1) byEndpoint[endpoint] = i;
       });
     }

@@ -3,7 +3,12 @@
 
 import { isVirtual } from "../../base/net/ip-text.ts";
 import type { MeshTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
-import type { Cluster, Endpoint, MeshRoute } from "../../policy/clusters.ts";
+import {
+  allEndpointsOf,
+  type Cluster,
+  type Endpoint,
+  type MeshRoute,
+} from "../../policy/clusters.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import { ownRoute } from "../../policy/lookup/own-route.ts";
 import type { InboundAt, Tables } from "../../policy/lookup/tables.ts";
@@ -152,7 +157,7 @@ function targetsOf(
 ): { readonly targets: readonly Target[]; readonly names: readonly string[] } {
   const targets: Target[] = [];
   const names = new Set<string>();
-  for (const index of cluster.endpoints) {
+  for (const index of only === undefined ? cluster.endpoints : allEndpointsOf(cluster)) {
     const endpoint = withLocalPolicy(mesh, namedAs(mesh.snapshot.endpoints[index], variant?.host));
     if (endpoint === undefined || (only !== undefined && endpoint.id !== only.id)) continue;
     if (only !== undefined) targets.push(targetOf(atOtherAddress(endpoint, only.address), by));

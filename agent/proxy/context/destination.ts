@@ -144,8 +144,8 @@ export function ownEndpointAt(view: MeshView, at: OriginalDestination): number |
 
 /**
  * True if a local connection to this port of a local workload is served as an inbound one, under
- * the same policies. Either the agent terminates client TLS there, or the app is not ready and so
- * has no endpoint. A task becomes ready only if its platform's health checks can reach it.
+ * the same policies. Either the agent terminates client TLS there, or the app is not ready.
+ * A task becomes ready only if its platform's health checks can reach it.
  */
 export function entersDirectly(client: ClientView, original: OriginalDestination): boolean {
   const { mesh: view } = client;
@@ -155,7 +155,9 @@ export function entersDirectly(client: ClientView, original: OriginalDestination
   const { selector, probe } = view.snapshot.workloads[own.workload] ?? {};
   const mayBeUnready =
     probe !== undefined || selector?.is === "cgroups" || selector?.is === "container";
-  if (!mayBeUnready || ownEndpointAt(view, original) !== undefined) return false;
+  if (!mayBeUnready) return false;
+  const endpoint = view.snapshot.endpoints[ownEndpointAt(view, original) ?? -1];
+  if (endpoint !== undefined && !endpoint.isUnready) return false;
   // A service with this address, such as a ServiceEntry, keeps its traffic, because it has other
   // endpoints.
   const { is } = resolveDestination(view, original, client);
@@ -185,9 +187,10 @@ export function endpointPlan(
   const wanted = snapshot.endpoints[endpoint];
   if (index === undefined || wanted === undefined) return undefined;
   const isElsewhere = address !== undefined && address !== wanted.address;
-  const cluster = isElsewhere
-    ? client.clusterAt(index, { id: wanted.id, address })
-    : client.cluster(index);
+  const cluster =
+    isElsewhere || wanted.isUnready
+      ? client.clusterAt(index, { id: wanted.id, address: address ?? wanted.address })
+      : client.cluster(index);
   const pinned = cluster?.view.targets.find((t) => t.endpoint.id === wanted.id);
   return pinned && plainPlan("direct", cluster, { pinned });
 }

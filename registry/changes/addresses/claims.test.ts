@@ -106,11 +106,11 @@ test.each([false, true])(
   },
 );
 
-test("the address of an unready host stays with its Workload", () => {
+test("a host keeps its addresses while no host of its Workload is ready", () => {
   const { change, report, owner } = world();
   report("b", [FLOATING]);
-  change(setReadyWorkloads("b", []));
-  expect(owner()).toBe("c");
+  for (const name of ["b", "c"]) change(setReadyWorkloads(name, []));
+  expect([owner(), owner(PRIMARY.b)]).toEqual(["b", "b"]);
 });
 
 test("a host of another service cannot take an address, or turn its traffic into plaintext", () => {

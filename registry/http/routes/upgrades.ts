@@ -78,7 +78,7 @@ export function upgradeRoutes(deps: UpgradeRoutesDeps) {
 async function relay(hub: Hub, orders: Orders): Promise<UpgradesResponse> {
   const services = new Map<string, Set<string>>();
   for (const [service, endpoints] of hub.latest?.facts.endpoints ?? [])
-    for (const { host } of endpoints)
+    for (const { host } of endpoints.filter(({ isUnready }) => !isUnready))
       services.set(host, (services.get(host) ?? new Set<string>()).add(service));
   const send = async ({ host, order }: Orders[number]): Promise<HostUpgrade> => {
     const reply = await hub.upgrade(host, order);

@@ -231,7 +231,9 @@ export class Clusters {
     const { clientTls } = policy;
     const isNowhere = service.isOriginalDst && subset === undefined;
     const usesOriginalDst = (isNowhere || policy.passesThrough) && policy.tls !== "mutual";
-    const endpoints = this.#endpointsOf(service, port, labels, { policy, rule, variant });
+    const all = this.#endpointsOf(service, port, labels, { policy, rule, variant });
+    const endpoints = all.filter((at) => !this.endpoints[at]?.isUnready);
+    const unreadyEndpoints = all.filter((at) => this.endpoints[at]?.isUnready);
     this.#warnIfParsed(service, port, secured, endpoints);
     return {
       name,
@@ -239,6 +241,7 @@ export class Clusters {
       port: port.port,
       subset,
       endpoints,
+      ...(unreadyEndpoints.length === 0 ? {} : { unreadyEndpoints }),
       ...(usesOriginalDst ? { isOriginalDst: true } : {}),
       balancer: policy.balancer,
       ...policy.options,
@@ -405,13 +408,14 @@ export class Clusters {
       const remote = this.#deps.networks.routeTo(source);
       const id = `${remote === undefined ? "" : `${remote.network}/`}${hostPort(address, target)}`;
       if (seen.has(id)) continue;
-      seen.add(id);
+      if (!source.isUnready) seen.add(id);
       const way =
         remote === undefined
           ? this.#directRoute(service, source, { port, target, id }, by)
           : this.#gatewayRoute(service, source, { target, id, isUdp, remote }, by);
       if (way === "none") continue;
       const { mesh } = way;
+      if (source.isUnready && mesh === undefined) continue;
       found.push(
         this.#endpoint({ id, address, port: target, isUdp, service, source, mesh, ...by }),
       );
@@ -545,9 +549,12 @@ export class Clusters {
     const { lookup } = source;
     const kind = `${isUdp ? "|udp" : ""}${lookup === undefined ? "" : `|${lookup}`}`;
     const key = `${service.host}|${id}|${mesh?.serverName ?? "plain"}|${outlier}${kind}`;
-    const known = this.#endpointByKey.get(key);
+    // The counters keep their key, because requests outlast a change of readiness.
+    const { isUnready } = source;
+    const indexKey = isUnready ? `${key}|unready` : key;
+    const known = this.#endpointByKey.get(indexKey);
     if (known !== undefined) return known;
-    this.#endpointByKey.set(key, this.endpoints.length);
+    this.#endpointByKey.set(indexKey, this.endpoints.length);
     this.endpoints.push({
       id,
       address,
@@ -562,6 +569,7 @@ export class Clusters {
       ...(source.otherAddresses === undefined || mesh === undefined
         ? {}
         : { otherAddresses: source.otherAddresses.map((one) => canonicalAddress(one) ?? one) }),
+      ...(isUnready ? { isUnready } : {}),
       ...conflictsOf(source, port, isUdp),
       ...(isUdp ? { isUdp } : {}),
       ...(lookup === undefined ? {} : { lookup: this.#lookup(lookup, key) }),

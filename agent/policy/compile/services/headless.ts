@@ -7,7 +7,8 @@ import type { ServiceSource } from "./services.ts";
 
 /** One instance for each host and IP address among the endpoints. */
 export function instancesOf({ endpoints }: ServiceSource): Service["instances"] {
-  const found = endpoints.flatMap(({ host, address: written }) => {
+  const found = endpoints.flatMap(({ host, address: written, isUnready }) => {
+    if (isUnready) return [];
     const address = canonicalAddress(written);
     return address === undefined ? [] : [[`${host} ${address}`, { host, address }] as const];
   });

@@ -420,10 +420,8 @@ function selectedWorkloads(
       if (endpoint.namespace !== namespace || endpoint.workload === "") continue;
       if (!labelsMatch(wanted, endpoint.labels)) continue;
       const ports = spec.ports.map((p) => endpointPort(p));
-      found.set(`${endpoint.workload} ${endpoint.host} ${endpoint.address}`, {
-        ...endpoint,
-        ports,
-      });
+      const key = `${endpoint.workload} ${endpoint.host} ${endpoint.address}`;
+      if (!(endpoint.isUnready && found.has(key))) found.set(key, { ...endpoint, ports });
     }
   return [...found.values()];
 }

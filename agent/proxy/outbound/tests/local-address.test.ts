@@ -10,6 +10,8 @@ import {
   settle,
 } from "../../../../test/support/http/http-conversation.ts";
 import {
+  cluster,
+  endpoint,
   MeshFixture,
   serverWorkload,
   service,
@@ -63,6 +65,32 @@ test("local health checks reach an unready task without an endpoint, subject to 
   const closed = serverWorkload({ selector, authorization: DENY_ALL });
   mesh.swapServer({ workloads: [closed], endpoints: [] });
   expect(requestOnServer(mesh, "127.0.0.1").take()).toStartWith("HTTP/1.1 403 ");
+});
+
+test("an unready endpoint serves calls to its address, but not to its service", () => {
+  const mesh = new MeshFixture();
+  app(
+    mesh,
+    responding(() => ok()),
+  );
+  mesh.swapClient({
+    clusters: [cluster({ endpoints: [], unreadyEndpoints: [0] })],
+    endpoints: [endpoint(0, { isUnready: true })],
+  });
+  const statusAt = (address: string, port: number): string => {
+    const end = new TextEnd();
+    end.attach(mesh.client.dialOut({ address, port }, end));
+    end.send(GET);
+    settle(mesh);
+    return end.take().slice(9, 12);
+  };
+  expect([statusAt("10.0.0.2", 8080), statusAt(VIP, 80)]).toEqual(["200", "503"]);
+});
+
+test("a ready workload gets the calls to an address and port that an unready one had", () => {
+  const mesh = new MeshFixture();
+  mesh.swapClient({ endpoints: [endpoint(0, { isUnready: true }), endpoint(0)] });
+  expect(mesh.client.plane.view?.tables.endpointAt("10.0.0.2", 8080)).toBe(1);
 });
 
 test("a service at a host address does not reach the local app while it is unready", () => {
