@@ -234,6 +234,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   );
   const addresses = new OwnAddresses({
     ...deps,
+    snapshot: () => applier.snapshot,
     clientFrom: (localAddress) =>
       new HttpsServerClient({ servers: choice.servers, localAddress }, { tls }),
   });

@@ -1,9 +1,12 @@
 // Tests how the agent reports its host's addresses to the server.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { serverWorkload, snapshot } from "../../../test/support/mesh/mesh-fixture.ts";
 import { ADDRESSES_MAX } from "../../api/session/session.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { err, ok } from "../../base/result.ts";
+import type { Endpoint } from "../../policy/clusters.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 import { OwnAddresses, POLL_INTERVAL_MS } from "./own-addresses.ts";
 
 const [PRIMARY, BRIDGE, FLOATING] = ["10.0.0.1", "172.17.0.1", "10.0.0.100"];
@@ -12,10 +15,12 @@ const [PRIMARY, BRIDGE, FLOATING] = ["10.0.0.1", "172.17.0.1", "10.0.0.100"];
 function world(...addresses: string[]) {
   const clock = new VirtualClock();
   const host = { addresses, isServerUp: true, bridge: Promise.withResolvers<void>() };
+  let current: Snapshot | undefined;
   const received: string[] = [];
   const own = new OwnAddresses({
     timers: clock,
     log: SILENT_LOG,
+    snapshot: () => current,
     hostAddresses: () => host.addresses,
     portConflicts: () => [],
     clientFrom: (source = "any") => ({
@@ -41,7 +46,19 @@ function world(...addresses: string[]) {
     return pass(0);
   };
   own.start();
-  return { host, pass, change };
+  /** Gives FLOATING to another host's Workload, on the port of a local one. */
+  const assign = (changes: Partial<Endpoint>): void => {
+    const base = snapshot(PRIMARY, { workloads: [serverWorkload()] });
+    const endpoints = base.endpoints.map((endpoint) => ({
+      ...endpoint,
+      host: "other",
+      workload: "replica",
+      otherAddresses: [FLOATING],
+      ...changes,
+    }));
+    current = { ...base, endpoints };
+  };
+  return { host, pass, change, assign };
 }
 
 test("the agent calls the server once from each address, soon after the server is back", async () => {
@@ -69,6 +86,24 @@ test("a slow request neither delays a new address nor undoes it", async () => {
   expect(await pass(0)).toEqual([BRIDGE, FLOATING, "any"]);
 });
 
+test("a host proves an address each second, only while clients expect another Workload there", async () => {
+  const { pass, change, assign } = world();
+  await change(PRIMARY, FLOATING);
+  assign({});
+  expect(await pass(3_000)).toEqual([FLOATING, FLOATING, FLOATING]);
+  for (const changes of [
+    { conflictAddresses: [FLOATING] },
+    { workload: serverWorkload().name },
+    { port: 1 },
+  ]) {
+    assign(changes);
+    expect(await pass(3_000)).toEqual([]);
+  }
+  assign({});
+  await change(PRIMARY, "10.0.0.7");
+  expect(await pass(3_000)).toEqual([]);
+});
+
 test("a host with too many addresses reports only the first ones", async () => {
   const clock = new VirtualClock();
   const all = Array.from({ length: ADDRESSES_MAX + 1 }, (_, i) => `10.0.0.${i + 1}`);
@@ -77,6 +112,7 @@ test("a host with too many addresses reports only the first ones", async () => {
   new OwnAddresses({
     timers: clock,
     log: SILENT_LOG,
+    snapshot: () => undefined,
     hostAddresses: () => all,
     portConflicts: () => [],
     clientFrom: () => ({ post }),

@@ -9,9 +9,12 @@ import {
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { parseListenAddress } from "../../base/net/listen-address.ts";
+import { contestedAddresses } from "../../policy/lookup/contested-addresses.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 import type { ServerClient } from "./server-client.ts";
 
 export const POLL_INTERVAL_MS = 5_000;
+const CONTESTED_INTERVAL_MS = 1_000;
 /** A new address may not work until its neighbours have learned it. Each retry doubles the delay. */
 const RETRY_MS_MIN = 250;
 /** Everything is reported again after this many polls, in case the server's store was restored. */
@@ -20,6 +23,7 @@ const REPEAT_POLLS = 120;
 export interface OwnAddressesDeps {
   readonly timers: Timers;
   readonly log: Log;
+  snapshot(): Snapshot | undefined;
   hostAddresses(): readonly string[];
   /** Workload ports that another program has bound. See AddressesRequest. */
   portConflicts(): readonly string[];
@@ -37,6 +41,9 @@ export class OwnAddresses {
   #polls = 0;
   /** Undefined while stopped. */
   #timer: Timer | undefined;
+  #contestedTimer: Timer | undefined;
+  /** Caches contestedAddresses() for the current addresses. */
+  #contested = new WeakMap<Snapshot, readonly string[]>();
 
   constructor(deps: OwnAddressesDeps) {
     this.#deps = deps;
@@ -71,8 +78,28 @@ export class OwnAddresses {
     const [before, now] = [this.#current, { addresses, portConflicts }];
     if (JSON.stringify(now) === JSON.stringify(before)) return;
     this.#current = now;
+    this.#contested = new WeakMap();
+    this.#proveContested();
     for (const address of before.addresses) if (!addresses.includes(address)) this.#cancel(address);
     this.#reportFrom(addresses.filter((address) => !before.addresses.includes(address)));
+  }
+
+  /**
+   * After a split brain, the host with the latest proof may die without releasing the address. A
+   * proof succeeds as soon as the network delivers to this host, so it is repeated without backoff.
+   */
+  #proveContested(): void {
+    this.#contestedTimer?.cancel();
+    const { addresses } = this.#current;
+    if (addresses.length < 2) return;
+    this.#contestedTimer = this.#deps.timers.after(CONTESTED_INTERVAL_MS, () => {
+      this.#proveContested();
+      const snapshot = this.#deps.snapshot();
+      if (snapshot === undefined) return;
+      const contested = this.#contested.get(snapshot) ?? contestedAddresses(snapshot, addresses);
+      this.#contested.set(snapshot, contested);
+      for (const address of contested) void this.#report(address);
+    });
   }
 
   #reportFrom(addresses: readonly string[]): void {
@@ -117,6 +144,7 @@ export class OwnAddresses {
 
   #reset(): void {
     this.#current = NOTHING;
+    this.#contestedTimer?.cancel();
     for (const source of this.#pending.keys()) this.#cancel(source);
   }
 }

@@ -4,7 +4,14 @@ import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test
 import type { ChildProcess } from "node:child_process";
 import { chownSync, mkdirSync, writeFileSync } from "node:fs";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { type As, canRun, enter, eventually, removeNamespace } from "../../support/hosts/hosts.ts";
+import {
+  ADDRESS,
+  type As,
+  canRun,
+  enter,
+  eventually,
+  removeNamespace,
+} from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
@@ -25,6 +32,8 @@ const CLIENT = `for (const port of [${ALL}, ${BARE_PORT}]) (async () => {
     await new Promise((resolve) => setTimeout(resolve, 200));
   }
 })()`;
+const DROP_VRRP =
+  "nft 'table ip split { chain in { type filter hook input priority 0; ip protocol 112 drop; }; }'";
 const ADDED = { d: "10.79.1.4", e: "10.79.1.5" } as const;
 type Host = "a" | "b" | "c" | keyof typeof ADDED;
 
@@ -113,6 +122,13 @@ async function stopKeepalived(host: Host): Promise<void> {
   await new Promise((resolve) => routers.get(host)?.once("exit", resolve).kill("SIGTERM"));
 }
 
+/** Fixes the ARP entries of the server and the client on a. */
+async function deliverTo(host: Host): Promise<void> {
+  const mac = (await sh(host, "cat /sys/class/net/eth0/address")).trim();
+  for (const from of ["a", "c"] as const)
+    await sh(from, `ip neigh replace ${FLOATING} dev eth0 lladdr ${mac} nud permanent`);
+}
+
 const callsSince = (sinceMs: number, from: Host, port: number) =>
   [...mesh.log(`client-${from}`).matchAll(new RegExp(`^(\\d+) ${port} (.)$`, "gm"))]
     .map(([, atMs, by]) => ({ atMs: Number(atMs), by }))
@@ -182,7 +198,7 @@ describe.skipIf(!can)("a floating address", () => {
     startKeepalived("b");
     await untilHeldBy("b");
     startKeepalived("d");
-    const filter = `dst host ${FLOATING} and tcp dst portrange ${PORT.http}-${PORT.apart}`;
+    const filter = `tcp dst portrange ${PORT.http}-${PORT.apart}`;
     spawn("c", ["tcpdump", "--immediate-mode", "-lni", "eth0", filter], { uid: 0 }, "plaintext");
     await eventually("tcpdump listens", () => mesh.log("plaintext").includes("listening on"));
     for (const host of ["a", "b", "d"] as const)
@@ -195,7 +211,7 @@ describe.skipIf(!can)("a floating address", () => {
   });
 
   describe("gets no plaintext", () => {
-    afterEach(() => expect(mesh.log("plaintext")).not.toContain(FLOATING));
+    afterEach(() => expect(mesh.log("plaintext")).not.toContain("Flags"));
 
     test("and is served after its first move, while the server is down", async () => {
       await mesh.kill("server");
@@ -211,6 +227,21 @@ describe.skipIf(!can)("a floating address", () => {
       await untilServedBy("b", ALL);
       await stopKeepalived("b");
       await untilServedBy("d", ALL);
+    });
+
+    test("and is served while no host is ready, as is a primary address", async () => {
+      await mesh.apply(
+        WORKLOADS.replaceAll("  services:", "  probe: { tcpSocket: { port: 1 } }\n  services:"),
+      );
+      const { vip4 } = await mesh.vipOf("pair");
+      expect((await mesh.curl(`http://${vip4}:${PORT.http}`)).code).toBe("503");
+      for (const port of ALL)
+        expect((await mesh.curl(`http://${ADDRESS.b}:${port}`)).code).toBe("200");
+      startKeepalived("b");
+      await untilServedBy("b", ALL);
+      await stopKeepalived("b");
+      await untilServedBy("d", ALL);
+      await mesh.apply(WORKLOADS);
     });
 
     test("while no host has it", async () => {
@@ -231,10 +262,7 @@ describe.skipIf(!can)("a floating address", () => {
     });
 
     test("and is served while two hosts have it", async () => {
-      await sh(
-        "d",
-        "nft 'table ip split { chain in { type filter hook input priority 0; ip protocol 112 drop; }; }'",
-      );
+      await sh("d", DROP_VRRP);
       // The server reaches d at the address, while the clients follow the announcements of both.
       const mac = (await sh("d", "cat /sys/class/net/eth0/address")).trim();
       await sh("c", `ip neigh replace ${FLOATING} dev eth0 lladdr ${mac} nud permanent`);
@@ -251,8 +279,16 @@ describe.skipIf(!can)("a floating address", () => {
       await untilServedBy("b", ALL);
     });
 
-    test("and is served after its host has died without a report", async () => {
+    test("and is served after the host with the latest proof has died in a split brain", async () => {
+      await stopKeepalived("b");
+      await untilHeldBy("d");
+      await sh("d", DROP_VRRP);
+      await deliverTo("b");
+      startKeepalived("b");
+      await untilHeldBy("b", "d");
+      await untilServedBy("b", ALL, ["a"]);
       await mesh.hosts.cut("b");
+      await deliverTo("d");
       await untilServedBy("d", ALL, ["a", "d"]);
     });
   });
@@ -261,7 +297,7 @@ describe.skipIf(!can)("a floating address", () => {
     await stopKeepalived("d");
     await sh("c", `ip addr add ${FLOATING}/24 dev eth0`);
     await mesh.meshctl("host", "forget-address", FLOATING);
-    await sh("a", "ip neigh flush all");
+    await sh("a", "ip neigh flush nud all");
     await eventually("the switch sees plaintext", () => mesh.log("plaintext").includes(FLOATING));
   });
 });

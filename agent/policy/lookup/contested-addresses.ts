@@ -1,0 +1,38 @@
+// Finds the floating addresses that this host has, while clients expect a replica there (ADR 137).
+import { allEndpointsOf } from "../clusters.ts";
+import type { Snapshot } from "../snapshot.ts";
+import { OpenedSnapshot, PART_KEYS } from "./snapshot-parts.ts";
+
+/**
+ * Returns those of the host's `addresses` at which a local workload's port belongs to another host's
+ * Workload with the same service or identity. Calls that arrive here fail their handshake.
+ */
+export function contestedAddresses(
+  snapshot: Snapshot,
+  addresses: readonly string[],
+): readonly string[] {
+  const own = snapshot.workloads.flatMap((workload) =>
+    workload.ports.map((port) => ({ workload, port })),
+  );
+  const opened = new OpenedSnapshot(snapshot);
+  for (const address of addresses)
+    for (const { port } of own) opened.open(PART_KEYS.endpoint(address, port.appPort));
+  const { clusters, endpoints, host } = opened.snapshot;
+  const contested = new Set<string>();
+  for (const cluster of clusters)
+    for (const index of allEndpointsOf(cluster)) {
+      const endpoint = endpoints[index];
+      if (endpoint?.otherAddresses === undefined || endpoint.host === host.name) continue;
+      const isReplica = own.some(
+        ({ workload, port }) =>
+          port.appPort === endpoint.port &&
+          (port.protocol === "udp") === (endpoint.isUdp === true) &&
+          workload.name !== endpoint.workload &&
+          (workload.identity === endpoint.mesh?.identity ||
+            port.services.some(({ service }) => service === cluster.service)),
+      );
+      for (const address of isReplica ? endpoint.otherAddresses : [])
+        if (!endpoint.conflictAddresses?.includes(address)) contested.add(address);
+    }
+  return addresses.filter((address) => contested.has(address));
+}
