@@ -6,13 +6,16 @@ import type { Loop } from "../loop/loop.ts";
 import { type DialFrom, sourceTo } from "../loop/socket.ts";
 import { isLocalAddress } from "../netlink/route.ts";
 
-/** Cache lifetime. Routes and addresses rarely change. */
-const KNOWN_FOR_MS = 1_000;
+/** Cache lifetime. For this long, a new stream may still join a session from a lost address. */
+const KNOWN_FOR_MS = 100;
 const REMEMBERED_MAX = 1_024;
 
 export class OwnSources {
   readonly #loop: Loop;
-  readonly #known = new Map<string, boolean>();
+  readonly #isLocal = new Map<string, boolean>();
+  /** The kernel's source addresses, by destination. */
+  readonly #defaults = new Map<string, string | undefined>();
+  readonly #lastDefaults = new Map<string, string | undefined>();
   #sinceMs = Number.NEGATIVE_INFINITY;
 
   constructor(loop: Loop) {
@@ -41,19 +44,38 @@ export class OwnSources {
     return { address: from?.address ?? (isIpv6Text(address) ? "::" : "0.0.0.0"), isPrivileged };
   }
 
+  /** The address that a connection to `to` would have now, whether it binds or not. */
+  effective(from: string | undefined, to: string): string | undefined {
+    return this.find(from, to)?.address ?? this.#defaultTo(to);
+  }
+
+  /** Makes the next calls ask the kernel again. */
+  expire(): void {
+    this.#isLocal.clear();
+    this.#defaults.clear();
+  }
+
   #mustBind(from: string, to: string): boolean {
     if (isLoopback(from) || isIpv6Text(from) !== isIpv6Text(to)) return false;
+    if (from === this.#defaultTo(to)) return false;
+    const isLocal = this.#isLocal.get(from) ?? isLocalAddress(this.#loop, from);
+    this.#isLocal.set(from, isLocal);
+    return isLocal;
+  }
+
+  /** The kernel's choice. Without a route it is the last one, because sessions outlast an outage. */
+  #defaultTo(to: string): string | undefined {
     const nowMs = this.#loop.nowMs();
-    if (nowMs - this.#sinceMs > KNOWN_FOR_MS || this.#known.size >= REMEMBERED_MAX) {
-      this.#known.clear();
+    const isFull = this.#isLocal.size + this.#defaults.size >= REMEMBERED_MAX;
+    if (nowMs - this.#sinceMs > KNOWN_FOR_MS || isFull) {
+      this.expire();
       this.#sinceMs = nowMs;
     }
-    const key = `${from} ${to}`;
-    let must = this.#known.get(key);
-    if (must === undefined) {
-      must = sourceTo(this.#loop, to) !== from && isLocalAddress(this.#loop, from);
-      this.#known.set(key, must);
-    }
-    return must;
+    if (this.#defaults.has(to)) return this.#defaults.get(to);
+    const address = sourceTo(this.#loop, to) ?? this.#lastDefaults.get(to);
+    if (this.#lastDefaults.size >= REMEMBERED_MAX) this.#lastDefaults.clear();
+    this.#lastDefaults.set(to, address);
+    this.#defaults.set(to, address);
+    return address;
   }
 }

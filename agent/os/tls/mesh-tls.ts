@@ -325,10 +325,11 @@ export class MeshTls {
     return isRevoked(serialNumber, this.#revoked);
   }
 
-  /** Returns the target's `source` if a dial would bind it. */
+  /** Identifies the source address and the kind of port that a dial would have now. */
   boundSource(target: MeshTarget): string | undefined {
-    const from = this.#sources.of(target);
-    return from?.isPrivileged === true ? `${from.address} privileged` : from?.address;
+    const address = this.#sources.effective(target.source, target.address);
+    const isPrivileged = target.isPrivileged && this.#sources.of(target)?.isPrivileged;
+    return isPrivileged === true ? `${address} privileged` : address;
   }
 
   dial(target: MeshTarget, handler: StreamHandler): Stream {
@@ -365,6 +366,7 @@ export class MeshTls {
   #connect(stream: TlsStream, target: MeshTarget, context: Context): boolean {
     if (stream.isGone) return false;
     const { address, port } = target;
+    this.#sources.expire(); // a session would keep a wrong address for all its streams
     const from = this.#sources.of(target);
     const mss = this.blackHoles.mssFor(address);
     const to = { address, port, mss };

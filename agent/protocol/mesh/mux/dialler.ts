@@ -29,7 +29,7 @@ const CLOSE_MS = 30_000;
 
 export interface MuxDiallerDeps {
   readonly network: Network;
-  /** Identifies the source address and the kind of port that the connection must bind, if any. */
+  /** Identifies the source address and the kind of port that a new connection would have now. */
   boundSource(target: MeshTarget): string | undefined;
   /**
    * Called when some streams are retiring; see Stream.isRetiring. Never called during a call from
@@ -41,6 +41,8 @@ export interface MuxDiallerDeps {
 /** The sessions that accept new streams for one key. */
 interface Group {
   readonly key: string;
+  /** The result of boundSource() that is part of the key. */
+  readonly source: string | undefined;
   target: MeshTarget;
   readonly sessions: MuxSession[];
 }
@@ -113,7 +115,7 @@ export class MuxDialler {
       old.retire();
     let group = this.#groups.get(key);
     if (group === undefined) {
-      group = { key, target, sessions: [] };
+      group = { key, source, target, sessions: [] };
       this.#groups.set(key, group);
     }
     group.target = target; // its gateways may have changed
@@ -156,6 +158,8 @@ export class MuxDialler {
         settled();
         if (session.streamCount === 0) this.#onEmpty(session);
         else this.#expireAfter(session, undefined);
+        // The host's addresses have changed, so the session may not have the address of its key.
+        if (this.#deps.boundSource(target) !== group.source) session.retire();
       },
       onRetired: (session) => {
         leave(session);

@@ -21,6 +21,16 @@ test("TCP streams share a session with each other, but not with HTTP or another 
   expect(w.dialled).toHaveLength(3);
 });
 
+test("a session takes no more streams if its source address changed while it connected", () => {
+  const w = streamWorld(1);
+  const target = { ...TARGET, source: "10.0.0.77" };
+  const stream = w.client.dial(target, quiet);
+  target.source = "10.0.0.78";
+  w.clock.pass(100);
+  w.client.dial({ ...TARGET, source: "10.0.0.77" }, quiet);
+  expect([stream.isOpen, w.dialled.length]).toEqual([true, 2]);
+});
+
 test("a TCP stream does not open while the peer's agent is frozen, so it can still fail over", () => {
   const w = streamWorld(2);
   connectTcp(w);
