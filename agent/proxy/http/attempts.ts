@@ -55,6 +55,8 @@ export interface Requester extends Client {
   readonly hasHalfClosed: boolean;
   /** True if the client would have an open connection without the mesh, on which a request waits. */
   readonly outlastsOutages?: boolean;
+  /** The source address that a connection to `target` must have. Undefined: the kernel chooses. */
+  sourceFor(target: Target, isPinned: boolean): string | undefined;
   /** Builds the upstream preamble with this client's addresses. */
   preambleFor(greetings: UpstreamPreamble | undefined): PreambleBytes | undefined;
   /**
@@ -260,15 +262,15 @@ export class Attempts implements Waiter {
       this.#sendBuffer.waitAtLimit();
     const perTryMs = plan.retry?.perTryTimeoutMs;
     if (perTryMs !== undefined) this.#tryDueMs = this.#context.nowMs() + perTryMs;
-    const idle = this.#wantsNewConnection ? undefined : cluster.takeIdle(target);
+    const { connection } = this.#exchange;
+    const source = connection.sourceFor(target, plan.pinned !== undefined);
+    const idle = this.#wantsNewConnection ? undefined : cluster.takeIdle(target, source);
     if (idle !== undefined) this.#reuse(idle);
     else if (cluster.claimConnection()) {
       this.#state = "connecting";
       this.#exchange.timing?.enter("connect");
       this.#stepDueMs = this.#context.nowMs() + cluster.view.limits.connectTimeoutMs;
-      this.#use(
-        cluster.dial(target, this.#exchange.connection.preambleFor(cluster.view.greetings)),
-      );
+      this.#use(cluster.dial(target, connection.preambleFor(cluster.view.greetings), source));
     } else if (cluster.wait(this)) this.#state = "waiting";
     else this.#exchange.fail(FAILURES.overflow);
   }

@@ -6,6 +6,7 @@ import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
+import type { Target } from "../upstream/http-upstream.ts";
 import type { Exchange } from "./exchange.ts";
 import type { Pause } from "./paused-request.ts";
 import type { Peers } from "./request/access-record.ts";
@@ -46,6 +47,10 @@ export interface RequestHandler {
   readonly mayQueue?: boolean;
   /** True if its clients would be connected to the endpoints themselves without the mesh. */
   readonly isTransparent?: boolean;
+  /** Chooses the source address of upstream connections. Absent: it does not depend on the client. */
+  readonly sources?: {
+    find(client: string, target: Target, isPinned: boolean): string | undefined;
+  };
   /** True if gRPC-Web requests are translated to gRPC. */
   readonly takesGrpcWeb?: boolean | undefined;
   /** Returns whether a request that became a tunnel would still be allowed. */

@@ -20,7 +20,7 @@ import { Lingering } from "../connection/lingering.ts";
 import type { ChangeOf, ClientChange, OpenConnection } from "../connection/open-connections.ts";
 import type { PreambleBytes, UpstreamPreamble } from "../connection/upstream-preamble.ts";
 import { FAILURES, type Failure, parseFailure } from "../upstream/failure.ts";
-import type { HttpUpstream } from "../upstream/http-upstream.ts";
+import type { HttpUpstream, Target } from "../upstream/http-upstream.ts";
 import type { Downstream, Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
@@ -70,6 +70,10 @@ export class HttpConnection
 
   get outlastsOutages(): boolean {
     return this.#handler.isTransparent === true;
+  }
+
+  sourceFor(target: Target, isPinned: boolean): string | undefined {
+    return this.#handler.sources?.find(this.#stream.peerAddress, target, isPinned);
   }
 
   #borrow(): Exchange {

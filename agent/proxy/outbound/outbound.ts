@@ -28,6 +28,7 @@ import { HttpConnection } from "../http/http-connection.ts";
 import type { Pause } from "../http/paused-request.ts";
 import type { Peers } from "../http/request/access-record.ts";
 import type { ForwardPlan, LocalReply } from "../http/request/traffic-plan.ts";
+import { ClientSources } from "./client-source.ts";
 import { relayOutboundTcp } from "./tcp.ts";
 import { isTls, relayOutboundTls } from "./tls.ts";
 
@@ -125,6 +126,7 @@ const NO_IDENTITY = new Uint8Array(0);
 class OutboundHandler implements RequestHandler {
   readonly mayQueue = true;
   readonly isTransparent = true;
+  readonly sources: ClientSources;
   readonly #proxy: ProxyContext;
   readonly #original: OriginalDestination;
   #client: ClientView;
@@ -155,6 +157,7 @@ class OutboundHandler implements RequestHandler {
     this.#proxy = proxy;
     this.#client = client;
     this.#original = original;
+    this.sources = new ClientSources(original.address, proxy.deps);
     this.#destination = resolveDestination(client.mesh, original, client);
     this.#routing = this.#newRouting();
     this.#hasFilters = proxy.outboundFilterChain(client).filters.length > 0;

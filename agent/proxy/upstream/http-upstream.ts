@@ -125,6 +125,8 @@ interface Pool {
 export class HttpUpstream extends ErrorBoundary {
   readonly cluster: Pool;
   stream: Stream;
+  /** The address of the clients that may use it. Undefined: the kernel chose its address. */
+  readonly source: string | undefined;
   #dialled: DialTarget;
   readonly #preamble: PreambleBytes | undefined;
   target: Target;
@@ -157,7 +159,12 @@ export class HttpUpstream extends ErrorBoundary {
   #keepAlive = true;
 
   /** Dials the target. The caller must have claimed the connection from the cluster. */
-  constructor(cluster: Pool, target: Target, context: ThreadContext, preamble?: PreambleBytes) {
+  constructor(
+    cluster: Pool,
+    target: Target,
+    context: ThreadContext,
+    { preamble, source }: { preamble: PreambleBytes | undefined; source: string | undefined },
+  ) {
     super(context);
     this.#preamble = preamble;
     this.cluster = cluster;
@@ -169,7 +176,8 @@ export class HttpUpstream extends ErrorBoundary {
       this.#lifetime = context.deadline(() => this.#onExpired());
       this.#lifetime.set(context.nowMs() + maxConnectionMs);
     }
-    this.#dialled = target.dialHttp;
+    this.source = source;
+    this.#dialled = source === undefined ? target.dialHttp : withSource(target.dialHttp, source);
     this.stream = dialWithPreamble(context.deps.network, this.#dialled, preamble, this);
   }
 
@@ -503,4 +511,9 @@ export class HttpUpstream extends ErrorBoundary {
       at.open.delete(this);
     }
   }
+}
+
+function withSource(dial: DialTarget, source: string): DialTarget {
+  if (dial.is === "mesh" || dial.via === undefined) return { ...dial, source };
+  return { ...dial, via: { ...dial.via, source } };
 }

@@ -144,10 +144,10 @@ export class UpstreamCluster {
     this.#detector?.report(target.endpoint, verdict, this.#context.nowMs());
   }
 
-  /** Takes the most recently used idle connection that is still usable. */
-  takeIdle({ idle }: Target): HttpUpstream | undefined {
+  /** Takes the most recently used idle connection from `source` that is still usable. */
+  takeIdle({ idle }: Target, source: string | undefined): HttpUpstream | undefined {
     for (;;) {
-      const upstream = takeSettled(idle);
+      const upstream = takeSettled(idle, source);
       if (upstream?.closeIfExpiring() !== true) return upstream;
     }
   }
@@ -183,8 +183,8 @@ export class UpstreamCluster {
   }
 
   /** `preamble` is sent before the first request. */
-  dial(target: Target, preamble?: PreambleBytes): HttpUpstream {
-    return new HttpUpstream(this, target, this.#context, preamble);
+  dial(target: Target, preamble?: PreambleBytes, source?: string): HttpUpstream {
+    return new HttpUpstream(this, target, this.#context, { preamble, source });
   }
 
   /**
@@ -430,10 +430,13 @@ export class UpstreamCluster {
   }
 }
 
-function takeSettled(idle: HttpUpstream[]): HttpUpstream | undefined {
-  if (idle.at(-1)?.stream.isSettling !== true) return idle.pop();
-  const at = idle.findLastIndex(({ stream }) => stream.isSettling !== true);
-  return at < 0 ? undefined : idle.splice(at, 1)[0];
+function takeSettled(idle: HttpUpstream[], source: string | undefined): HttpUpstream | undefined {
+  for (let at = idle.length - 1; at >= 0; at--) {
+    const upstream = idle[at] as HttpUpstream;
+    if (upstream.source !== source || upstream.stream.isSettling === true) continue;
+    return at === idle.length - 1 ? idle.pop() : idle.splice(at, 1)[0];
+  }
+  return undefined;
 }
 
 function closeAll(idle: HttpUpstream[]): void {

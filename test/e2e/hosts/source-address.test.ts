@@ -10,7 +10,7 @@ const can = await canRun("source addresses");
 const PORTS = { http: 7100, tcp: 7101, udp: 7102 } as const;
 const FIRST = ADDRESS.a;
 const SECOND = "10.79.1.21";
-const URLS = [`telnet://${ADDRESS.b}:${PORTS.tcp}`];
+const URLS = [`telnet://${ADDRESS.b}:${PORTS.tcp}`, `http://${ADDRESS.b}:${PORTS.http}`];
 
 const SERVICE = `
 apiVersion: ironmesh.dev/v1
@@ -66,6 +66,12 @@ describe.skipIf(!can)("the source address that an app sees", () => {
     }
     const opened = "istio_tcp_connections_opened_total";
     await counted(1, () => mesh.metric("b", opened, "mutual_tls", "shop"));
+  });
+
+  test("a request to a mesh name keeps the address that its client bound", async () => {
+    const url = `http://shop.default.svc.cluster.local:${PORTS.http}`;
+    for (const bound of [SECOND, undefined, SECOND])
+      expect(await seenAt(url, bound)).toBe(bound ?? FIRST);
   });
 
   test("new connections follow a host that loses and regains its first address", async () => {

@@ -33,11 +33,11 @@ export class AppConnections implements Network {
   dial(target: DialTarget, handler: StreamHandler): Stream {
     if (target.is !== "plain" || target.wireProtocol !== "http2")
       return this.#network.dial(target, handler);
-    const { address, port, from, tls, http2, via, preamble: greeting } = target;
+    const { address, port, from, source, tls, http2, via, preamble: greeting } = target;
     const terms = (tls ?? http2 ?? via) === undefined ? "" : JSON.stringify([tls, http2, via]);
     return this.#pool
       .connectionFor(
-        `${address} ${port} ${from} ${terms}${greeting === undefined ? "" : ` ${greeting}`}`,
+        `${address} ${port} ${from ?? source} ${terms}${greeting === undefined ? "" : ` ${greeting}`}`,
         (connection) =>
           this.#network.dial(
             tls === undefined ? (via ?? target) : target,
