@@ -270,6 +270,37 @@ function suite(backend: Backend): void {
     await lab.masquerade("delete", PEER.ip, by);
   });
 
+  /** Sends from an undeclared port to a port at which the app has seen the peer. */
+  const expectOtherPortsDiscarded = async (fromPort: number): Promise<void> => {
+    expect(await peer.send<string>({ act: "echoDatagrams", port: fromPort })).toBe("listening");
+    for (const [from, address] of [
+      [PEER.ip, "127.0.0.1"],
+      [PEER.ip6, "::1"],
+    ] as const) {
+      const echo = `to ${from} ${fromPort}`;
+      expect(await send(reviews, from, fromPort)).toBe(echo);
+      await agent.send({ act: "callApp", address, port: HIDDEN, from, fromPort });
+      const was = await seen(peer);
+      expect(await send(reviews, from, fromPort)).not.toBe(echo);
+      expect(await seen(peer)).toEqual(was);
+      // A program that really has this port still gets its replies.
+      const host = from === PEER.ip ? HOST.ip : HOST.ip6;
+      expect(await send(peer, host, UNDECLARED, `udp ${fromPort}`)).toBe(
+        `to ${host} ${UNDECLARED}`,
+      );
+    }
+  };
+
+  test("an app's reply from another port does not leave the host", () =>
+    expectOtherPortsDiscarded(61_001));
+
+  test("a client that forges a server's address and port does not block that server", async () => {
+    const forged = { from: PEER.ip, fromPort: UNDECLARED + 2 };
+    await peer.send({ act: "echoDatagrams", port: forged.fromPort });
+    await agent.send({ act: "callApp", address: "127.0.0.1", port: HIDDEN, ...forged });
+    expect(await send(unmanaged, PEER.ip, forged.fromPort)).toStartWith("to ");
+  });
+
   test("broadcast, multicast and anycast datagrams cannot bypass the agent to reach a workload", async () => {
     const receivedByApp = async (): Promise<number> => (await seen(reviews))[`udp ${APP}`] ?? 0;
     const was = await receivedByApp();
@@ -395,6 +426,7 @@ function suite(backend: Backend): void {
       "packets 0 ",
     );
     await ofPeer.run(["nft", "delete", "table", "inet", "probe"]);
+    await expectOtherPortsDiscarded(61_002);
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
     expect((await applyGuard(plan, NO_OLDER, lab.guard, lab.runner)).ok).toBe(true);
   });

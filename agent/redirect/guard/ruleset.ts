@@ -41,6 +41,7 @@ import {
 } from "./firewalld.ts";
 import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
 import { discardChains } from "./udp-discard.ts";
+import { CHECK_OTHER_PORTS, MEMBER_SETS, otherPortsChain } from "./udp-other-ports.ts";
 import { sessionChains } from "./udp-sessions.ts";
 
 /**
@@ -89,6 +90,7 @@ export const REFUSED_SETS = {
 const CALLER_SETS = {
   clients_ip: "type ipv4_addr . inet_service;",
   clients_ip6: "type ipv6_addr . inet_service;",
+  ...MEMBER_SETS,
 } as const;
 
 /** Lifetime of an entry in REFUSED_SETS. */
@@ -457,7 +459,11 @@ const copyEgressChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] => [
     rules: [
       checkLocal(rule),
       ...(plan.guard.hasUdp
-        ? [rule("meta l4proto != udp return", ""), ...replyRules(plan, rule)]
+        ? [
+            rule("meta l4proto != udp return", ""),
+            ...replyRules(plan, rule),
+            rule(CHECK_OTHER_PORTS, ""),
+          ]
         : []),
     ],
   },
@@ -514,7 +520,9 @@ function udpRules(
     chains: [
       { name: "udp_out", hook: "", rules: sent },
       { name: "udp_in", hook: "", rules: arrived },
-      ...(form === "copy" ? [] : discardChains(plan, discard, rule)),
+      ...(form === "copy"
+        ? [otherPortsChain(plan, rule, "drop")]
+        : discardChains(plan, discard, rule)),
     ],
     output: [
       rule("meta l4proto udp goto udp_out", ""),

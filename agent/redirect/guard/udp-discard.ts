@@ -7,6 +7,7 @@ import { APP_MARK, UDP_MARK } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { hex } from "../plan/rules.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
+import { CHECK_OTHER_PORTS, otherPortsChain } from "./udp-other-ports.ts";
 
 /** After the redirect's chains have set their marks, and before NAT. */
 const AFTER_MANGLE = -140;
@@ -23,14 +24,15 @@ export interface DatagramRules {
 }
 
 export function discardChains(
-  { guard }: RedirectPlan,
+  plan: RedirectPlan,
   { allowed, replies, declared }: DatagramRules,
   rule: MakeRule,
 ): GuardChain[] {
   // No listener has port 0, so the redirect never sets this mark.
   const mark = hex(UDP_MARK);
-  const byApp = `meta skuid != ${guard.agentUid}`;
+  const byApp = `meta skuid != ${plan.guard.agentUid}`;
   return [
+    otherPortsChain(plan, rule, `meta mark set ${mark}`),
     {
       name: "discard_out",
       hook: `type route hook output priority ${AFTER_MANGLE}; policy accept;`,
@@ -39,6 +41,7 @@ export function discardChains(
         ...replies.map((match) =>
           rule(`${match} ${byApp} meta mark set ${hex(APP_MARK)} return`, "replies to clients"),
         ),
+        rule(CHECK_OTHER_PORTS, ""),
         ...allowed,
         ...declared.map((match) => rule(`${match} meta mark set ${mark} return`, "not redirected")),
       ],
