@@ -21,11 +21,11 @@ import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
 import { handshakeOf, KeyPhases } from "./key-phases.ts";
 import {
+  CONTROL_FLOW,
   GREETING_BYTES,
   HELLO,
   READY,
   REFUSAL_BYTES,
-  REFUSAL_FLOW,
   REKEY,
   REKEYED,
   RENEW,
@@ -147,6 +147,10 @@ export class InboundSession extends ErrorBoundary {
       return;
     }
     const id = this.#keys?.flow ?? 0;
+    if (id === CONTROL_FLOW) {
+      this.#reply(CONTROL_FLOW, bytes, start, start, 0);
+      return;
+    }
     const flow = this.flows.get(id) ?? this.#newFlow(id);
     if (flow === undefined) this.#udp.drops.add("connection_limit");
     else flow.take(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
@@ -171,7 +175,7 @@ export class InboundSession extends ErrorBoundary {
   #refuse(flow: number): void {
     const payload = new Uint8Array(REFUSAL_BYTES);
     new DataView(payload.buffer).setUint32(0, flow);
-    this.#reply(REFUSAL_FLOW, payload, 0, REFUSAL_BYTES, 0);
+    this.#reply(CONTROL_FLOW, payload, 0, REFUSAL_BYTES, 0);
   }
 
   #reply(flow: number, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean {

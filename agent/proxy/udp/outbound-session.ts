@@ -13,13 +13,14 @@ import type { Deadline } from "../../base/timer-wheel.ts";
 import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "../../protocol/mesh/datagram-cipher.ts";
 import { ErrorBoundary } from "../connection/error-boundary.ts";
 import { handshakeOf, KeyPhases } from "./key-phases.ts";
+import { PathMonitor } from "./path-monitor.ts";
 import { RekeyConnection } from "./rekey-connection.ts";
 import {
+  CONTROL_FLOW,
   greeting,
   HELLO,
   READY,
   REFUSAL_BYTES,
-  REFUSAL_FLOW,
   REKEYED,
   RENEW,
   RETIRE,
@@ -49,6 +50,7 @@ export class OutboundSession extends ErrorBoundary {
   readonly #udp: UdpContext;
   readonly #target: MeshTarget;
   readonly #limit: Deadline;
+  readonly #path: PathMonitor;
   readonly #onOver: (code: string) => void;
   #stream: Stream;
   #socket: DatagramSocket | undefined;
@@ -65,6 +67,12 @@ export class OutboundSession extends ErrorBoundary {
     this.quietSinceMs = this.context.nowMs();
     this.#limit = this.context.deadline(() => this.#end("ETIMEDOUT"));
     this.#limit.set(this.quietSinceMs + udp.bounds.dialTimeoutMs);
+    this.#path = new PathMonitor(udp, {
+      isSilent: () => this.isSilent,
+      ping: () => this.#runProtected(() => this.#ping()),
+      onSuspect: () => this.#runProtected(() => this.#checkAddress()),
+      onDead: () => this.#replace(),
+    });
     this.#stream = this.context.deps.network.dial(target, this);
   }
 
@@ -93,11 +101,37 @@ export class OutboundSession extends ErrorBoundary {
     if (this.isSpent || this.users.size === 0) this.retire();
     else if (this.#rekey === undefined && !this.isSilent) {
       this.#isRenewalDue = false;
-      this.#rekey = new RekeyConnection(this.#udp, this.#target, this.#socket.localPort, {
-        onHandshake: (handshake) => keys.prepare(handshake),
-        onFailure: () => this.retire(),
-      });
+      this.#startRekey(() => this.retire());
     }
+  }
+
+  #startRekey(onFailure: () => void): void {
+    if (this.#rekey !== undefined || this.#socket === undefined) return;
+    this.#rekey = new RekeyConnection(this.#udp, this.#target, this.#socket.localPort, {
+      onHandshake: (handshake) => this.#keys?.prepare(handshake),
+      onFailure,
+    });
+  }
+
+  #ping(): void {
+    if (!this.isSpent) this.send(CONTROL_FLOW, new Uint8Array(0), 0, 0, 0);
+  }
+
+  /**
+   * The acceptor confirms a rekey only if it comes from the session's address. If it does, or if
+   * the dial fails, the loss has another cause, and the flows keep their source ports.
+   */
+  #checkAddress(): void {
+    this.#startRekey(() => (this.#rekey?.isSent === true ? this.#replace() : this.#closeRekey()));
+  }
+
+  #replace(): void {
+    const { address, port } = this.#target;
+    this.#udp.proxy.deps.log.warn(
+      "replacing a UDP session whose datagrams do not arrive; check NAT and firewalls towards the peer",
+      { peer: address, port },
+    );
+    this.#end("retired"); // without lingering, or flows would send on it while they dial
   }
 
   #onRekeyed(): void {
@@ -127,6 +161,7 @@ export class OutboundSession extends ErrorBoundary {
     const sealedEnd = this.#keys.cipher.seal(flow, payload, scratch.bytes, scratch.start);
     const isSent = this.#socket.send(scratch.bytes, scratch.start, sealedEnd, ipFields);
     if (!isSent) drops.add("not_sent");
+    if (this.state === "ready") this.#path.sent();
     return isSent;
   }
 
@@ -138,6 +173,7 @@ export class OutboundSession extends ErrorBoundary {
       return;
     }
     this.state = "retired";
+    this.#path.stop();
     this.#closeRekey();
     this.#limit.set(this.context.nowMs() + this.#udp.bounds.lingerMs);
   }
@@ -198,10 +234,9 @@ export class OutboundSession extends ErrorBoundary {
       this.#udp.drops.add(outcome);
       return;
     }
-    if (
-      this.#keys?.flow === REFUSAL_FLOW &&
-      end - TAG_BYTES - start === PAYLOAD_AT + REFUSAL_BYTES
-    ) {
+    this.#path.received();
+    if (this.#keys?.flow === CONTROL_FLOW) {
+      if (end - TAG_BYTES - start !== PAYLOAD_AT + REFUSAL_BYTES) return; // the answer to a ping
       const flow = new DataView(bytes.buffer, bytes.byteOffset).getUint32(start + PAYLOAD_AT);
       this.users.get(flow)?.onRefused();
       return;
@@ -234,6 +269,7 @@ export class OutboundSession extends ErrorBoundary {
     if (this.state === "over") return;
     const how = this.state === "retired" ? "retired" : code;
     this.state = "over";
+    this.#path.stop();
     this.#limit.cancel();
     this.#closeRekey();
     this.#stream.close();

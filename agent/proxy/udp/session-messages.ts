@@ -26,9 +26,10 @@ export const greeting = (type: typeof HELLO | typeof REKEY, port: number): Uint8
 
 /**
  * No flow has this id. The acceptor sends it in a sealed datagram if the app's port is closed. The
- * payload is the id of the refused flow, big endian.
+ * payload is the id of the refused flow, big endian. From the dialler it is a ping, which the
+ * acceptor answers with an empty payload.
  */
-export const REFUSAL_FLOW = 0;
+export const CONTROL_FLOW = 0;
 export const REFUSAL_BYTES = 4;
 
 /** Close codes that do not indicate a failure. */

@@ -6,7 +6,7 @@ import {
   endpoint,
   service,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { UdpMesh } from "../../../../test/support/mesh/udp-mesh.ts";
+import { DENIED, UdpMesh } from "../../../../test/support/mesh/udp-mesh.ts";
 import type { Stream } from "../../../base/net/net.ts";
 
 function withFlow() {
@@ -79,4 +79,41 @@ test("a silent session ends if the peer's host refuses its datagrams", () => {
   expect(dialsAfterRefusal()).toBe(1);
   setSilent(true);
   expect(dialsAfterRefusal()).toBe(2);
+});
+
+test("a session is replaced if the peer knows it by an address that the client no longer has", () => {
+  const { mesh, send } = withFlow();
+  const oldPath = mesh.cable.sent[0]?.path;
+  mesh.cable.fate = ({ path }) => path !== oldPath;
+  const rekey = mesh.called.rekey.bind(mesh.called);
+  mesh.called.rekey = (keys) => rekey({ ...keys, peerAddress: "10.0.0.11" });
+  mesh.settle(35_000);
+  send();
+  mesh.settle(9_000);
+  send();
+  expect(mesh.atClient.replies).toHaveLength(2);
+});
+
+test("a session whose port no longer passes is replaced after a minute", () => {
+  const { mesh, send } = withFlow();
+  const oldPath = mesh.cable.sent[0]?.path;
+  mesh.cable.fate = ({ path }) => path !== oldPath;
+  for (let i = 0; i < 350; i++) send();
+  expect(mesh.atClient.replies.length).toBeGreaterThan(1);
+});
+
+test("a flow keeps its source port while only UDP is lost for 40 seconds", () => {
+  const { mesh, send } = withFlow();
+  mesh.cable.fate = () => false;
+  for (let i = 0; i < 200; i++) send();
+  mesh.cable.fate = () => true;
+  send();
+  expect([mesh.atClient.replies.length, mesh.callers.size]).toEqual([2, 1]);
+});
+
+test("a flow that gets no replies causes no further connection", () => {
+  const { mesh, dialled, send } = withFlow();
+  mesh.declare(DENIED);
+  for (let i = 0; i < 400; i++) send();
+  expect([dialled.length, mesh.dropped("denied"), mesh.dropped("no_flow")]).toEqual([1, 400, 0]);
 });
