@@ -8,6 +8,7 @@ import { parseListenAddress } from "../base/net/listen-address.ts";
 import type { Owner } from "../os/host/cgroup.ts";
 import type { ContainerBridge } from "../os/host/container-bridges.ts";
 import type { SliceState } from "../os/host/slice.ts";
+import { hasAuditOrDryRun, isOpen } from "../policy/authz/authorize.ts";
 import { addressesOf } from "../policy/clusters.ts";
 import type { LocalWorkload, ProcessSelector } from "../policy/local-workload.ts";
 import { cgroupsOf, containersOf } from "../policy/lookup/process-selectors.ts";
@@ -145,6 +146,7 @@ export function redirectInputOf(
       outboundPort: workload.outboundPort,
       owner,
       ...portsOf(ports),
+      ...unrestrictedPortsOf({ ...workload, ports }),
       ...(otherOwners.length === 0 ? {} : { otherOwners }),
       ...(listensAt === undefined ? {} : { listensAt }),
     });
@@ -252,6 +254,24 @@ function refuseOwner(
   return rival === undefined
     ? checkOwner(owner, agentUid)
     : `${text} already belongs to ${rival}: the kernel could not tell them apart, give each its own user`;
+}
+
+/** Broadcast and multicast bypass the agent, so it must have nothing to enforce on these ports. */
+function unrestrictedPortsOf({
+  ports,
+  authorization,
+  rateLimits,
+}: LocalWorkload): Pick<RedirectWorkload, "broadcastPorts"> {
+  if (!isOpen(authorization) || hasAuditOrDryRun(authorization) || rateLimits !== undefined)
+    return {};
+  const udp = ports.filter(({ protocol }) => protocol === "udp");
+  const restricted = new Set(
+    udp
+      .filter(({ mtls, defaultEndpoint }) => mtls === "strict" || defaultEndpoint !== undefined)
+      .map(({ appPort }) => appPort),
+  );
+  const broadcastPorts = udp.map(({ appPort }) => appPort).filter((port) => !restricted.has(port));
+  return broadcastPorts.length === 0 ? {} : { broadcastPorts };
 }
 
 function portsOf(

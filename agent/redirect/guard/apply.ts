@@ -69,8 +69,9 @@ export async function applyGuarded(
   if (!narrowed.ok) return narrowed;
   const redirected = await applyRedirect(plan, runner);
   if (!redirected.ok) {
-    // Guard the ports again that are still redirected.
-    if (narrowed.value.hasChanged && before !== undefined) await guardRedirected(before, host);
+    // Guard the ports again that are still redirected. A new policy may forbid broadcasts.
+    if (narrowed.value.hasChanged && before !== undefined)
+      await guardRedirected({ ...before, guard: { ...before.guard, broadcastPorts: [] } }, host);
     return redirected;
   }
   const guarded = await guardRedirected(plan, host);

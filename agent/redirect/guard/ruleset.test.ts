@@ -28,6 +28,7 @@ const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]):
       [15_006, 15_006],
     ],
     containerPort: 15_007,
+    broadcastPorts: [],
     tproxyPorts: [],
     containerBridges: [],
     defaultDeny: { tcp: [], udp: [], listeners: [] },

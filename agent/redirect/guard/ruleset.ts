@@ -67,6 +67,7 @@ export const COMMAND_BYTES_MAX = 4_096;
 export const GUARD_SETS = {
   tcp_ports: "type inet_service;",
   udp_ports: "type inet_service;",
+  broadcast_ports: "type inet_service;",
   endpoints_ip: "type ipv4_addr . inet_proto . inet_service; size 65536;",
   endpoints_ip6: "type ipv6_addr . inet_proto . inet_service; size 65536;",
   conflicts_ip: "type ipv4_addr . inet_proto . inet_service;",
@@ -513,6 +514,7 @@ function udpRules(
     rule(`iif "lo" ${marked} goto refuse`, "half of the redirect is gone"),
     rule('iif "lo" return', "checked on output"),
     rule("ct direction reply return", "replies to workloads"),
+    rule("udp dport @broadcast_ports fib daddr type { broadcast, multicast } return", "no policy"),
     rule("udp dport @udp_ports goto refuse", "workloads"),
     ...refuseVirtualIps(plan, rule, ""),
   ];
@@ -597,6 +599,7 @@ function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]
   return {
     tcp_ports: plan.guard.tcpPorts.map((port) => `${port}`),
     udp_ports: plan.guard.udpPorts.map((port) => `${port}`),
+    broadcast_ports: plan.guard.broadcastPorts.map((port) => `${port}`),
     endpoints_ip: elementsOf(plan.endpoints, false),
     endpoints_ip6: elementsOf(plan.endpoints, true),
     conflicts_ip: elementsOf(plan.guard.portConflicts, false),

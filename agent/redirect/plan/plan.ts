@@ -46,7 +46,7 @@ import {
 } from "./parts.ts";
 import { planPublished } from "./published-ports.ts";
 import type { Chain, PortRange, Rule } from "./rules.ts";
-import { planUdp, udpPorts } from "./udp.ts";
+import { broadcastPortsOf, planUdp, udpPorts } from "./udp.ts";
 
 export interface Route {
   readonly family: Family;
@@ -65,6 +65,8 @@ export interface GuardPlan {
   /** Guarded only while an agent runs. */
   readonly openPorts: readonly number[];
   readonly udpPorts: readonly number[];
+  /** The subset of `udpPorts` that broadcast and multicast datagrams reach directly. */
+  readonly broadcastPorts: readonly number[];
   readonly hasUdp: boolean;
   readonly defaultDeny: DefaultDeny;
   /** The targets of redirected connections. */
@@ -154,6 +156,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       tcpPorts: [...new Set(input.workloads.flatMap(closedPorts))],
       openPorts: [...new Set(input.workloads.flatMap(({ openPorts = [] }) => openPorts))],
       udpPorts: [...new Set(input.workloads.flatMap(({ udpPorts: ports }) => ports ?? []))],
+      broadcastPorts: broadcastPortsOf(input),
       hasUdp: withUdp,
       defaultDeny: defaultDenyOf(input),
       listenerPorts: [...listenerPorts(input), [input.inboundPort, input.inboundPort]],

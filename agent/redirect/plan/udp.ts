@@ -21,6 +21,14 @@ const redirected = { is: "marked", mark: UDP_MARK, mask: UDP_MASK } as const;
 export const udpPorts = (input: RedirectInput): PortRange[] =>
   rangesOf(input.workloads.flatMap((workload) => workload.udpPorts ?? []));
 
+/** Workloads may share a port number on different addresses. All of them must then allow it. */
+export function broadcastPortsOf({ workloads }: RedirectInput): number[] {
+  const allowed = new Set(workloads.flatMap(({ broadcastPorts = [] }) => broadcastPorts));
+  for (const { udpPorts: ports = [], broadcastPorts = [] } of workloads)
+    for (const port of ports) if (!broadcastPorts.includes(port)) allowed.delete(port);
+  return [...allowed];
+}
+
 /**
  * Uses a mark and TPROXY rather than REDIRECT, so that no conntrack translation outlives the agent,
  * and the socket learns each datagram's original destination. The owner is known only on output,

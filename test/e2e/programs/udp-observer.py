@@ -1,6 +1,7 @@
 """Reports what a UDP program can observe (udp(7), ip(7), ipv6(7), socket(7)).
 
-Usage: serve PORT | observe HOST PORT | closed HOST PORT. Node has no API for ancillary data.
+Usage: serve PORT | observe HOST PORT | closed HOST PORT | broadcast HOST PORT.
+Node has no API for ancillary data.
 """
 import json
 import select
@@ -93,8 +94,19 @@ def closed(sock):
     return "no error"
 
 
+def broadcast(host, port):
+    """Returns whether a server replies to a broadcast or multicast address."""
+    sock = open_socket(host)
+    sock.setsockopt(s.SOL_SOCKET, s.SO_BROADCAST, 1)
+    sock.setsockopt(s.SOL_SOCKET, s.SO_BINDTODEVICE, b"eth0")
+    sock.sendto(b"x", (host, port))
+    return bool(select.select([sock], [], [], 1)[0])
+
+
 if sys.argv[1] == "serve":
     serve(int(sys.argv[2]))
+elif sys.argv[1] == "broadcast":
+    print(json.dumps(broadcast(sys.argv[2], int(sys.argv[3]))))
 else:
     client = open_socket(sys.argv[2])
     client.connect((sys.argv[2], int(sys.argv[3])))

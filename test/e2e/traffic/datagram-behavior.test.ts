@@ -58,6 +58,29 @@ describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (fa
       expect([path, await run(path[0], "observe", path[1], path[2])]).toEqual([path, direct]);
   });
 
+  test("receives broadcast and multicast unless a policy restricts its port", async () => {
+    const untilAnswered = async (expected: boolean): Promise<void> => {
+      for (const to of family === "IPv4" ? ["255.255.255.255", "224.0.0.1"] : ["ff02::1"])
+        await eventually(
+          `a reply from ${to}: ${expected}`,
+          async () => (await run("a", "broadcast", to, PORT.member)) === expected,
+        );
+    };
+    await untilAnswered(true);
+    for (const [kind, spec] of [
+      ["PeerAuthentication", { mtls: { mode: "STRICT" } }],
+      ["AuthorizationPolicy", {}],
+    ] as const) {
+      const metadata = { name: "closed" };
+      await mesh.apply(
+        JSON.stringify({ apiVersion: "security.istio.io/v1", kind, metadata, spec }),
+      );
+      await untilAnswered(false);
+      await mesh.meshctl("delete", kind, metadata.name, "--yes");
+      await untilAnswered(true);
+    }
+  });
+
   test("gets ECONNREFUSED once the server has exited, and no ICMP error quotes a member's datagram", async () => {
     const refused = "Connection refused";
     const filter = "icmp[0] = 3 or (icmp6 and ip6[40] = 1)";
