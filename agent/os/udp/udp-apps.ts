@@ -11,7 +11,7 @@ import { listensEverywhere } from "../netlink/socket-owner.ts";
 import { NEIGHBOUR_MARK, PUBLISHED_MARK } from "../sys/marks.ts";
 import type { AppDials } from "../tcp/transparent-dial.ts";
 import type { DatagramBatch } from "./datagram-batch.ts";
-import { UdpSocket } from "./udp-socket.ts";
+import { type UdpPath, UdpSocket } from "./udp-socket.ts";
 
 export function callApp(
   loop: Loop,
@@ -30,23 +30,40 @@ export function callApp(
   const repliesDirectly =
     fromPort !== undefined && mark !== undefined && !isLoopback(address) && !isPublished;
   const to = { address, port };
-  return UdpSocket.open(
-    loop,
-    batch,
-    {
-      to: repliesDirectly || isPublished ? to : replySourceOf(loop, seen.address, to),
-      from: { address: seen.address, port: seen.port ?? 0 },
-      isForeign: isBorrowed,
-      mark: repliesDirectly ? undefined : mark,
+  const path = {
+    to,
+    from: { address: seen.address, port: seen.port ?? 0 },
+    isForeign: isBorrowed,
+    mark: repliesDirectly ? undefined : mark,
+  };
+  const open = (change: Partial<UdpPath>) =>
+    UdpSocket.open(loop, batch, { ...path, ...change }, events);
+  const replySource = repliesDirectly || isPublished ? to : replySourceOf(loop, seen.address, to);
+  // An app could not reply to another host from a loopback address.
+  if (replySource === to || isLoopback(address)) return open({ to: replySource });
+  const sender = open({});
+  if (typeof sender === "string") return sender;
+  sender.sharePort();
+  const { localPort } = sender;
+  const receiver = open({ to: replySource, from: { address: seen.address, port: localPort } });
+  if (typeof receiver === "string") {
+    sender.close();
+    return receiver;
+  }
+  return {
+    localPort,
+    send: (bytes, start, end, ipFields) => sender.send(bytes, start, end, ipFields),
+    close: () => {
+      sender.close();
+      receiver.close();
     },
-    events,
-  );
+  };
 }
 
 /**
- * Returns the address that the app will reply from, because a connected socket receives from only
- * one. An app bound to the wildcard address replies from the kernel's source address towards the
- * client. On a multi-homed host that may differ from the dialled address.
+ * Returns the address that the app replies from unless it chooses one (IP_PKTINFO). For an app bound
+ * to the wildcard address, that is the kernel's source address towards the client. If it differs
+ * from the dialled address, each needs a socket, because a connected socket receives from only one.
  */
 function replySourceOf(loop: Loop, caller: string, app: OriginalDestination): OriginalDestination {
   const source = sourceTo(loop, caller);

@@ -157,6 +157,11 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     return reason;
   }
 
+  /** Lets another socket of this user bind the port that the kernel chose for this one. */
+  sharePort(): void {
+    setOption(this.#loop, this.#fd, SOL_SOCKET, SO_REUSEPORT, 1);
+  }
+
   onReady(): void {
     const { arena } = this.#loop;
     for (let reads = 0; reads < READS_MAX; ) {

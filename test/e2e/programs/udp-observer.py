@@ -1,7 +1,7 @@
 """Reports what a UDP program can observe (udp(7), ip(7), ipv6(7), socket(7)).
 
 Usage: serve PORT | observe HOST PORT | closed HOST PORT | broadcast HOST PORT.
-Node has no API for ancillary data.
+Also: serve-destination PORT | destination HOST PORT. Node has no API for ancillary data.
 """
 import json
 import select
@@ -10,7 +10,7 @@ import struct
 import sys
 import time
 
-UDP_CORK, UDP_SEGMENT, IP_RECVTTL, SO_NO_CHECK = 1, 103, 12, 11
+UDP_CORK, UDP_SEGMENT, IP_RECVTTL, SO_NO_CHECK, IP_PKTINFO = 1, 103, 12, 11, 8
 # Level, the types for TOS and TTL, and the options that request them.
 FIELDS = {
     s.AF_INET: (s.IPPROTO_IP, s.IP_TOS, s.IP_TTL, s.IP_RECVTOS, IP_RECVTTL),
@@ -94,6 +94,23 @@ def closed(sock):
     return "no error"
 
 
+def serve_destination(port):
+    """Replies twice with a datagram's IPv4 destination: from that address, and from the kernel's choice."""
+    sock = s.socket(s.AF_INET, s.SOCK_DGRAM)
+    sock.setsockopt(s.IPPROTO_IP, IP_PKTINFO, 1)
+    sock.bind(("", port))
+    print("listening", flush=True)
+    while True:
+        _, [(_, _, info)], _, source = sock.recvmsg(1, 256)
+        for control in ([(s.IPPROTO_IP, IP_PKTINFO, bytes(4) + info[4:])], []):
+            sock.sendmsg([info[8:]], control, 0, source)
+
+
+def destination(sock):
+    sock.send(b"x")
+    return [s.inet_ntoa(sock.recv(4)) for _ in range(2)]
+
+
 def broadcast(host, port):
     """Returns whether a server replies to a broadcast or multicast address."""
     sock = open_socket(host)
@@ -105,9 +122,11 @@ def broadcast(host, port):
 
 if sys.argv[1] == "serve":
     serve(int(sys.argv[2]))
+elif sys.argv[1] == "serve-destination":
+    serve_destination(int(sys.argv[2]))
 elif sys.argv[1] == "broadcast":
     print(json.dumps(broadcast(sys.argv[2], int(sys.argv[3]))))
 else:
     client = open_socket(sys.argv[2])
     client.connect((sys.argv[2], int(sys.argv[3])))
-    print(json.dumps({"observe": observe, "closed": closed}[sys.argv[1]](client)))
+    print(json.dumps({"observe": observe, "closed": closed, "destination": destination}[sys.argv[1]](client)))

@@ -5,7 +5,14 @@ import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("UDP socket behavior"));
-const PORT = { member: 5301, external: 5302, undeclared: 5303, gateway: 5304, echo: 5305 };
+const PORT = {
+  member: 5301,
+  external: 5302,
+  undeclared: 5303,
+  gateway: 5304,
+  echo: 5305,
+  destination: 5306,
+};
 
 describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (family) => {
   const address = family === "IPv4" ? ADDRESS : ADDRESS6;
@@ -128,6 +135,22 @@ describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (fa
       await eventually("replies arrive again", isEchoed);
       expect(await app.run((kit) => kit.sources)).toHaveLength(1);
     });
+
+  if (family === "IPv4")
+    test("sees the dialled address although its host prefers another, and may reply from either", async () => {
+      const [log, preferred] = ["destination", "10.79.1.102"];
+      mesh.hosts.spawn("b", [...observer, "serve-destination", `${PORT.destination}`], {
+        uid: UID.datagrams,
+        log,
+      });
+      await eventually("the server listens", () => mesh.log(log).includes("listening"));
+      const script = `ip address add ${preferred}/32 dev eth0 && ip route add ${address.a} dev eth0 src ${preferred}`;
+      expect((await mesh.hosts.run("b", ["sh", "-c", script], { uid: 0 })).code).toBe(0);
+      expect(await run("a", "destination", address.b, PORT.destination)).toEqual([
+        address.b,
+        address.b,
+      ]);
+    });
 });
 
 const resources = (external: string): string => `
@@ -138,7 +161,7 @@ spec:
   hosts: [b]
   serviceAccount: backend
   process: { uid: ${UID.datagrams} }
-  services: [{ name: marks, ports: [{ port: ${PORT.member}, protocol: UDP }, { port: ${PORT.echo}, protocol: UDP }] }]
+  services: [{ name: marks, ports: [{ port: ${PORT.member}, protocol: UDP }, { port: ${PORT.echo}, protocol: UDP }, { port: ${PORT.destination}, protocol: UDP }] }]
 ---
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
