@@ -40,8 +40,7 @@ import {
   tproxyChains,
 } from "./firewalld.ts";
 import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
-import { discardChains } from "./udp-discard.ts";
-import { CHECK_OTHER_PORTS, MEMBER_SETS, otherPortsChain } from "./udp-other-ports.ts";
+import { CHECK_OTHER_PORTS, discardChains, MEMBER_SETS, otherPortsChain } from "./udp-discard.ts";
 import { sessionChains } from "./udp-sessions.ts";
 
 /**
