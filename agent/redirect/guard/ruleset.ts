@@ -40,7 +40,7 @@ import {
   tproxyChains,
 } from "./firewalld.ts";
 import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
-import { discardChains } from "./udp-discard.ts";
+import { CHECK_OTHER_PORTS, discardChains, MEMBER_SETS, otherPortsChain } from "./udp-discard.ts";
 import { sessionChains } from "./udp-sessions.ts";
 
 /**
@@ -66,6 +66,7 @@ export const COMMAND_BYTES_MAX = 4_096;
 export const GUARD_SETS = {
   tcp_ports: "type inet_service;",
   udp_ports: "type inet_service;",
+  broadcast_ports: "type inet_service;",
   endpoints_ip: "type ipv4_addr . inet_proto . inet_service; size 65536;",
   endpoints_ip6: "type ipv6_addr . inet_proto . inet_service; size 65536;",
   conflicts_ip: "type ipv4_addr . inet_proto . inet_service;",
@@ -89,6 +90,7 @@ export const REFUSED_SETS = {
 const CALLER_SETS = {
   clients_ip: "type ipv4_addr . inet_service;",
   clients_ip6: "type ipv6_addr . inet_service;",
+  ...MEMBER_SETS,
 } as const;
 
 /** Lifetime of an entry in REFUSED_SETS. */
@@ -457,7 +459,11 @@ const copyEgressChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] => [
     rules: [
       checkLocal(rule),
       ...(plan.guard.hasUdp
-        ? [rule("meta l4proto != udp return", ""), ...replyRules(plan, rule)]
+        ? [
+            rule("meta l4proto != udp return", ""),
+            ...replyRules(plan, rule),
+            rule(CHECK_OTHER_PORTS, ""),
+          ]
         : []),
     ],
   },
@@ -507,6 +513,7 @@ function udpRules(
     rule(`iif "lo" ${marked} goto refuse`, "half of the redirect is gone"),
     rule('iif "lo" return', "checked on output"),
     rule("ct direction reply return", "replies to workloads"),
+    rule("udp dport @broadcast_ports fib daddr type { broadcast, multicast } return", "no policy"),
     rule("udp dport @udp_ports goto refuse", "workloads"),
     ...refuseVirtualIps(plan, rule, ""),
   ];
@@ -514,7 +521,9 @@ function udpRules(
     chains: [
       { name: "udp_out", hook: "", rules: sent },
       { name: "udp_in", hook: "", rules: arrived },
-      ...(form === "copy" ? [] : discardChains(plan, discard, rule)),
+      ...(form === "copy"
+        ? [otherPortsChain(plan, rule, "drop")]
+        : discardChains(plan, discard, rule)),
     ],
     output: [
       rule("meta l4proto udp goto udp_out", ""),
@@ -589,6 +598,7 @@ function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]
   return {
     tcp_ports: plan.guard.tcpPorts.map((port) => `${port}`),
     udp_ports: plan.guard.udpPorts.map((port) => `${port}`),
+    broadcast_ports: plan.guard.broadcastPorts.map((port) => `${port}`),
     endpoints_ip: elementsOf(plan.endpoints, false),
     endpoints_ip6: elementsOf(plan.endpoints, true),
     conflicts_ip: elementsOf(plan.guard.portConflicts, false),
