@@ -35,8 +35,8 @@ export interface Cluster {
   /** Not in `endpoints`: only calls to their own addresses reach them. */
   readonly unreadyEndpoints?: readonly number[] | undefined;
   /**
-   * Connections are passed through to one host's agent and are closed when that host dies, because
-   * the two ends cannot detect each other's silence.
+   * Connections are passed through to one host's agent and are reset when that host is down, because
+   * the two ends cannot detect each other's silence. Their streams resume when it returns.
    */
   readonly endsWithHost?: true | undefined;
   /**

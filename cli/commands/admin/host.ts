@@ -97,7 +97,7 @@ const addRemove: AddCommand = (host, cli) => {
 const addForgetAddress: AddCommand = (host, cli) => {
   const command = host
     .command("forget-address")
-    .summary("stop requiring mTLS at an address that was reassigned")
+    .summary("remove a host's former address, so that it needs no mTLS")
     .description(
       "Members keep requiring a workload's identity at an address that its host has lost, because the address may be floating. Run this after you give the address to another service, or to a machine without an agent. Members then send plaintext to it, until a host reports it again.",
     )

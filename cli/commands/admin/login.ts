@@ -44,7 +44,7 @@ export const addLogin: AddCommand = (program, cli) => {
     .argument("[server]", "address of the config server, as https://HOST:15010")
     .option(
       "--ca-sha256 <hash>",
-      "the CA's SHA-256 that the server prints at its start, as 64 hex digits",
+      "expected SHA-256 of the CA, which the server prints at its start",
     )
     .option(
       "--token-file <file>",

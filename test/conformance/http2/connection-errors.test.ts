@@ -129,7 +129,8 @@ describe("connection errors specific to the client or server role", () => {
     hop.mesh.fabric.silent.add("10.0.0.2:8080"); // the upstream is unresponsive, so the data stays buffered
     const { client } = hop;
     hop.host.plane.deps.http2.budget.charge("another peer", 1 << 30); // the window cannot grow
-    // Each stream keeps to its own window.
+    hop.host.plane.deps.http2.budget.addBacklog(1 << 28, "another service");
+    // Each stream keeps to its first window, and ignores the SETTINGS that lower it.
     for (let id = 1; id < 100 && !client.isClosed; id += 2) {
       client.headers(id, POST_FIELDS, false);
       for (let sent = 0; sent + 16_000 <= 65_535 + (client.credit.get(id) ?? 0); sent += 16_000) {

@@ -165,16 +165,17 @@ describe("a host in another network", () => {
   });
 
   fullTierTest(
-    "gets no more requests after it fails, and its open connections are closed",
+    "gets no requests during an outage, which its open connections survive",
     async () => {
-      const program = `const left = new Set();
-      for (let i = 0; i < 8; i++) {
-        const s = require("node:net").connect(9000, "web"); left.add(s); s.on("error", () => {});
-        s.once("data", (d) => { s.by = String(d).trim(); });
-        s.on("close", () => { left.delete(s); console.log(s.by, "closed"); });
-      }
-      setTimeout(() => { for (const s of left) console.log(s.by, "open"); process.exit(); }, 9000);`;
-      const held = sites.run("a", ["node", "-e", program], { uid: UID.client });
+      const back = `${sites.directory}/back`;
+      const program = `for (let i = 0; i < 8; i++) {
+        const s = require("node:net").connect(9000, "web");
+        let heard = "";
+        s.on("error", () => {}).on("data", (d) => { heard += d; });
+        s.on("close", () => console.log(heard.replace(/\\s/g, " ")));
+        setInterval(() => s.writable && require("node:fs").existsSync("${back}") && s.end("echoed"), 200).unref();
+      }`;
+      sites.spawn("a", ["node", "-e", program], { uid: UID.client, log: "outage" });
       await new Promise((resolve) => setTimeout(resolve, 1_500));
       const pending = sendRequests(100, 0.1);
       await sites.cable("b1", "out");
@@ -183,14 +184,16 @@ describe("a host in another network", () => {
       await eventually("no request waits for the failed host", async () =>
         (await sendRequests(20)).every(({ seconds }) => seconds < 0.3),
       );
-      const ends = new Set((await held).stdout.trim().split("\n"));
-      expect([...ends].sort()).toEqual(["b1 closed", "b2 open"]);
       await sites.cable("b1", "in");
       await eventually(
         "b1 responds again",
         async () => (await sendRequests(5)).some(({ by }) => by === "b1"),
         30_000,
       );
+      writeFileSync(back, "");
+      const ends = (): string[] => sites.log("outage").trim().split("\n");
+      await eventually("the connections end", () => ends().length === 8);
+      expect([...new Set(ends())].sort()).toEqual(["b1 echoed", "b2 echoed"]);
     },
   );
 });

@@ -303,24 +303,35 @@ timed(can, "ssh and sshd", () => {
     });
 });
 
+const SHORT_KEEPALIVE = `apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec: { tcpKeepalive: { time: 2s, interval: 1s, probes: 4 } }
+`;
+
 timed(can, "a host that vanishes", () => {
-  const meshConnections = async (host: "a" | "b"): Promise<number> => {
+  const meshConnections = async (host: "a" | "b"): Promise<string[]> => {
     const filter = "( sport = :15008 or dport = :15008 )";
     const { stdout } = await on.mesh.hosts.run(
       host,
       ["ss", "-Htn", "state", "established", filter],
       { uid: 0 },
     );
-    return stdout.split("\n").filter((line) => line !== "").length;
+    return stdout.match(/\S+:\d+ +\S+:\d+/g)?.map((pair) => pair.replace(/ +/, " ")) ?? [];
   };
 
-  test("is detected on an active connection and on one whose client does not read", async () => {
+  test("is dropped after tcpKeepalive, on an active connection and on an unread one", async () => {
+    const earlier = await meshConnections("b");
+    await on.mesh.apply(SHORT_KEEPALIVE);
+    // The setting applies to new connections only.
+    const later = async () =>
+      (await meshConnections("b")).filter((pair) => !earlier.includes(pair));
     const copy = `psql -X -q "host=pg user=postgres sslmode=disable" -c "copy (select repeat('x', 999) from generate_series(1, 100000000)) to stdout"`;
     on.spawn(`${copy} | (head -c 100000 > /dev/null; sleep 600)`, "paused");
     const flowing = on.try(`${copy} > /dev/null`);
     // Waits until the unread connection has filled every buffer on its path.
     await new Promise((resolve) => setTimeout(resolve, 4_000));
-    expect(await meshConnections("b")).toBeGreaterThan(0);
+    expect(await later()).not.toBeEmpty();
     const cutMs = performance.now();
     await on.mesh.hosts.cut("b");
     const { code } = await flowing;
@@ -328,7 +339,7 @@ timed(can, "a host that vanishes", () => {
     expect(code).not.toBe(0);
     await eventually(
       "b closes its mesh connections",
-      async () => (await meshConnections("b")) === 0,
+      async () => (await later()).length === 0,
       50_000,
     );
     console.log(

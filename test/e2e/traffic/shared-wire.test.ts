@@ -77,14 +77,15 @@ describe.skipIf(!can)("TCP over a shared connection", () => {
     },
   );
 
-  test("an outage resets a busy connection, and its idle neighbour survives", async () => {
+  test("a busy connection and its idle neighbour survive a one-way outage", async () => {
     expect(await exchange("busy", 1)).toBe("echoed");
     await Bun.sleep(1_000);
     const rule = `INPUT -s ${ADDRESS.a} -p tcp -j DROP`;
     await asRoot("b", `iptables -I ${rule}`);
-    expect(await exchange("busy", 1)).toBe("closed");
-    await Bun.sleep(3_000);
+    const busy = exchange("busy", 100_000);
+    await Bun.sleep(5_000);
     await asRoot("b", `iptables -D ${rule}`);
+    expect(await busy).toBe("echoed");
     expect([await exchange("new", 1), await exchange("idle", 1)]).toEqual(["echoed", "echoed"]);
   });
 });
