@@ -25,7 +25,7 @@ import { HostChanges } from "../os/host/host-changes.ts";
 import { CannotListen } from "../os/loop/listen-error.ts";
 import { Loop } from "../os/loop/loop.ts";
 import { isLocalAddress } from "../os/netlink/route.ts";
-import { ownerOf } from "../os/netlink/socket-owner.ts";
+import { hasUnaccepted, ownerOf } from "../os/netlink/socket-owner.ts";
 import { OsNetwork } from "../os/network.ts";
 import { threadResources } from "../os/sys/ffi.ts";
 import { collectShortLived, collectWhenWorthIt, collectWhileBusy } from "../os/sys/memory.ts";
@@ -194,6 +194,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         requestKeys: (url) => send({ type: "keys_wanted", url }),
       },
       isLocalAddress: (address) => isLocalAddress(loop, address),
+      hasUnaccepted: (listener) => hasUnaccepted(loop, listener),
       ownerOf: (from, to, isUdp) => ownerOf(loop, from, to, isUdp),
       useName: (name) => send({ type: "name_used", name }),
       challengeResponse: (token) => readChallenge(config.challengeDir, token),

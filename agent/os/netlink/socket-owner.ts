@@ -102,6 +102,10 @@ export function acceptQueueAt(loop: Loop, to: OriginalDestination): "free" | "fu
   return (loop.arena.words[at] as number) > (loop.arena.words[at + 1] as number) ? "full" : "free";
 }
 
+/** Whether connections wait in that accept queue. */
+export const hasUnaccepted = (loop: Loop, to: OriginalDestination): boolean =>
+  acceptQueueAt(loop, to) !== undefined && loop.arena.words[(RESPONSE_AT + QUEUES_AT) >> 2] !== 0;
+
 /**
  * Whether the UDP socket that would receive a datagram between these ends is bound to the wildcard
  * address. The kernel then chooses the source of its replies. Costs four system calls.

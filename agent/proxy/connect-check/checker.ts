@@ -71,7 +71,9 @@ export class ConnectChecker {
    * destination share a check.
    */
   check(call: PendingConnect, report: OnConnectResult): void {
-    const key = `${call.isLocal} ${call.to.address} ${call.to.port}`;
+    // Routing rules and firewalls may treat this host's addresses differently.
+    const source = call.isLocal ? call.from.address : "";
+    const key = `${source} ${call.to.address} ${call.to.port}`;
     let queue = this.#queues.get(key);
     if (queue === undefined) {
       queue = { waiting: [], first: 0, checkedMs: Number.NEGATIVE_INFINITY, checkedUpTo: 0 };
@@ -116,7 +118,7 @@ export class ConnectChecker {
       this.#scan(key, call, done);
     };
     const timer = deps.wheel.after(ROUND_MS, scan);
-    this.#probeOne(preferred, (result) => {
+    this.#probeOne(preferred, call, (result) => {
       timer.cancel();
       if (result === "up") done(result);
       else if (!isScanning) scan();
@@ -139,7 +141,7 @@ export class ConnectChecker {
     else
       new EndpointScan(
         dials,
-        (dial, done) => this.#probeOne(dial, done),
+        (dial, done) => this.#probeOne(dial, call, done),
         this.#proxy.context,
       ).start((result, listening) => {
         if (listening !== undefined && dials.length > 1 && view === this.#preferredIn)
@@ -148,7 +150,8 @@ export class ConnectChecker {
       });
   }
 
-  #probeOne(dial: DialTarget, report: OnConnectResult): void {
+  #probeOne(target: DialTarget, { isLocal, from }: PendingConnect, report: OnConnectResult): void {
+    const dial = isLocal ? { ...target, source: from.address } : target;
     if (dial.is === "plain") probe(this.#proxy.context, dial, report);
     else queryAgent(this.#proxy.context, dial, report);
   }

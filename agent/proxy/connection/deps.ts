@@ -41,6 +41,8 @@ export interface DataPlaneDeps {
   readonly tokens: TokenDeps;
   /** True if the address currently belongs to this host, regardless of the snapshot. */
   isLocalAddress(address: string): boolean;
+  /** True if connections wait in the accept queue of this host's TCP listener. */
+  hasUnaccepted(listener: OriginalDestination): boolean;
   /**
    * Returns the owner of a local program's connection, if the kernel still has it. Never use it
    * for authentication.

@@ -13,6 +13,7 @@ import {
   ResponseHead,
 } from "../../protocol/http1/head.ts";
 import { BufferPool } from "../buffers/buffer-pool.ts";
+import { AcceptQueues } from "./accept-queues.ts";
 import { CallerShares, type Share } from "./caller-shares.ts";
 import { describeCaller, externalCallerIn } from "./callers.ts";
 import { type DataPlaneConfig, dueAfter, TAIL_BYTES_MAX } from "./config.ts";
@@ -74,6 +75,7 @@ export class ThreadContext {
   readonly open: OpenConnections;
   readonly shares: CallerShares;
   readonly names: ResolvedHosts;
+  readonly acceptQueues: AcceptQueues;
   /** Undefined if relays cannot leave this thread. */
   moves: RelayMoves | undefined;
   /** While true, responses carry `connection: close` and no connection is pooled. */
@@ -107,6 +109,7 @@ export class ThreadContext {
     this.responseHead = new ResponseHead(headersMax + TAIL_FIELDS_MAX);
     this.buffers = new BufferPool({ poisons: config.poisonsBuffers }, deps.http2.budget);
     this.names = new ResolvedHosts((name) => deps.useName(name));
+    this.acceptQueues = new AcceptQueues(deps);
     this.open = new OpenConnections(config, {
       now: () => this.nowMs(),
       deadline: (run) => this.deadline(run),

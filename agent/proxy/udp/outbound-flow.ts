@@ -27,6 +27,9 @@ import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import type { SessionPool } from "./session-pool.ts";
 import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
 
+/** An empty datagram needs memory too. */
+const memoryOf = (queued: Uint8Array): number => queued.length + 256;
+
 /** Extra state for the flow of a gateway's client. */
 interface GatewayClient {
   readonly replySender: ReplySender;
@@ -175,16 +178,17 @@ export class OutboundFlow implements Flow, SessionUser {
   #enqueue(session: OutboundSession, datagram: QueuedDatagram): void {
     const { queueMax, queueBytesMax } = this.#udp.bounds;
     if (this.#queue.length >= queueMax) this.#forgetOldest(session);
-    if (session.queuedBytes + datagram.bytes.length > queueBytesMax) {
+    if (session.queuedBytes + memoryOf(datagram.bytes) > queueBytesMax) {
       this.#drop("queue_full");
       return;
     }
     this.#queue.push(datagram);
-    session.queuedBytes += datagram.bytes.length;
+    session.queuedBytes += memoryOf(datagram.bytes);
   }
 
   #forgetOldest(session: OutboundSession): void {
-    session.queuedBytes -= this.#queue.shift()?.bytes.length ?? 0;
+    const oldest = this.#queue.shift();
+    if (oldest !== undefined) session.queuedBytes -= memoryOf(oldest.bytes);
     this.#drop("queue_full");
   }
 
@@ -192,7 +196,7 @@ export class OutboundFlow implements Flow, SessionUser {
     const session = this.#session;
     if (session === undefined) return;
     for (const { bytes, ipFields } of this.#queue.splice(0)) {
-      session.queuedBytes -= bytes.length;
+      session.queuedBytes -= memoryOf(bytes);
       if (session.send(this.id, bytes, 0, bytes.length, ipFields)) this.#passed(bytes.length);
     }
   }
@@ -233,7 +237,7 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#before?.users.delete(this.id);
     const queued = this.#queue.splice(0);
     if (this.#session !== undefined)
-      this.#session.queuedBytes -= queued.reduce((sum, { bytes }) => sum + bytes.length, 0);
+      this.#session.queuedBytes -= queued.reduce((sum, { bytes }) => sum + memoryOf(bytes), 0);
     this.#session = undefined;
     this.#before = undefined;
     this.#plain?.close();

@@ -23,10 +23,10 @@ export interface UdpBounds {
   readonly sessionFlowsMax: number;
   /**
    * Datagrams that a flow queues while its session is being dialled. The oldest is dropped first.
-   * Default 64.
+   * Default 1,024.
    */
   readonly queueMax: number;
-  /** Bytes that all flows of one session may queue. Default 262,144. */
+  /** Bytes that all flows of one session may queue. Default 1 MiB. */
   readonly queueBytesMax: number;
   /** Time for a session to become ready, or to get new keys. Default 5,000. */
   readonly dialTimeoutMs: number;
@@ -48,8 +48,8 @@ export const UDP_BOUNDS: UdpBounds = {
   flowIdleMs: 60_000,
   flowsMax: 4_096,
   sessionFlowsMax: 4_096,
-  queueMax: 64,
-  queueBytesMax: 262_144,
+  queueMax: 1_024,
+  queueBytesMax: 1 << 20,
   dialTimeoutMs: 5_000,
   outageMs: 360_000,
   redialMs: 250,

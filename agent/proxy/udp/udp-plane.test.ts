@@ -66,6 +66,13 @@ describe("a UDP flow", () => {
     expect(mesh.dropped("queue_full")).toBe(6);
   });
 
+  test("loses nothing of a first burst", () => {
+    const mesh = new UdpMesh();
+    for (let i = 0; i < 1_000; i++) mesh.send(`${i}`);
+    mesh.settle();
+    expect(mesh.texts()).toHaveLength(1_000);
+  });
+
   test("is evicted for a new one at its workload's flow limit", () => {
     const mesh = new UdpMesh({ flowsMax: 2 });
     for (const port of [1, 2, 3]) {

@@ -9,6 +9,7 @@ import { OutlierDetector, type Verdict } from "../../resilience/outlier.ts";
 import { recentRequests, recordRequest } from "../../resilience/recent-requests.ts";
 import { RecentSuccesses } from "../../resilience/recent-successes.ts";
 import { retriesMax } from "../../resilience/retry.ts";
+import { ACCEPT_QUEUE_POLL_MS } from "../connection/accept-queues.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 import type { PreambleBytes } from "../connection/upstream-preamble.ts";
 import { HttpUpstream, type Target } from "./http-upstream.ts";
@@ -372,7 +373,8 @@ export class UpstreamCluster {
 
   get #sweepMs(): number {
     const { idleTimeoutMs } = this.view.limits;
-    return this.#isLimited ? Math.min(YIELD_MS, idleTimeoutMs) : idleTimeoutMs;
+    if (this.#isLimited) return Math.min(YIELD_MS, idleTimeoutMs);
+    return this.view.isLocalApp ? Math.min(ACCEPT_QUEUE_POLL_MS, idleTimeoutMs) : idleTimeoutMs;
   }
 
   /** True if only other threads are waiting, so our idle connections block them. */
@@ -382,17 +384,23 @@ export class UpstreamCluster {
     return this.#context.deps.slots.read(slots.pending) > 0;
   }
 
+  /** True if our idle connections may keep a local app from accepting others. */
+  #blocksApp(nowMs: number): boolean {
+    const app = this.view.isLocalApp && this.view.targets[0]?.dialOpaque;
+    return app !== undefined && this.#context.acceptQueues.isStalled(app, nowMs);
+  }
+
   #closeIdle(): void {
     const nowMs = this.#context.nowMs();
-    const overdueMs = this.#mustYield ? nowMs : nowMs - this.view.limits.idleTimeoutMs;
+    const { idleTimeoutMs } = this.view.limits;
+    const overdueMs = this.#mustYield || this.#blocksApp(nowMs) ? nowMs : nowMs - idleTimeoutMs;
     let oldestMs = Number.POSITIVE_INFINITY;
     for (const { idle } of this.view.targets) {
       while (idle[0] !== undefined && idle[0].idleSinceMs <= overdueMs) idle.shift()?.close();
       oldestMs = Math.min(oldestMs, idle[0]?.idleSinceMs ?? oldestMs);
     }
     if (oldestMs === Number.POSITIVE_INFINITY) return;
-    const nextMs = this.#isLimited ? nowMs : oldestMs;
-    this.#sweep.set(nextMs + this.#sweepMs);
+    this.#sweep.set(Math.min(nowMs + this.#sweepMs, oldestMs + idleTimeoutMs));
   }
 
   #newBalancer(view: ClusterView): Pick<Balancer, "pick"> {

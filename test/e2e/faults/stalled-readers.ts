@@ -4,6 +4,7 @@
 //   stall HOST PORT COUNT   connects, and reads only after SIGUSR2. Prints the outcome as JSON.
 import { once } from "node:events";
 import { connect, createServer, type Socket } from "node:net";
+import { setTimeout as sleep } from "node:timers/promises";
 
 const PERIOD = 251;
 const PATTERN = Buffer.from(Array.from({ length: 1_024 * PERIOD }, (_, at) => at % PERIOD));
@@ -41,11 +42,14 @@ async function stall(host: string, port: number, count: number): Promise<void> {
   for (const socket of sockets) socket.write("x");
   console.log("stalled");
   await once(process, "SIGUSR2");
-  let intact = 0;
+  const reads: Promise<boolean>[] = [];
   while (sockets.length > 0) {
-    const reads = sockets.splice(0, 100).map((socket) => readsIntact(socket).catch(() => false));
-    intact += (await Promise.all(reads)).filter(Boolean).length;
+    const batch = sockets.splice(0, 100).map((socket) => readsIntact(socket).catch(() => false));
+    reads.push(...batch);
+    // A kernel that lacks TCP memory drops segments, and then retransmits only every two minutes.
+    await Promise.race([Promise.all(batch), sleep(1_000)]);
   }
+  const intact = (await Promise.all(reads)).filter(Boolean).length;
   console.log(JSON.stringify({ intact }));
   clearTimeout(keepsRunning);
 }

@@ -8,6 +8,7 @@ import { UID } from "../support/ports.ts";
 
 const can = await canRun("source addresses");
 const PORTS = { http: 7100, tcp: 7101, udp: 7102 } as const;
+const ONE_WORKER_PORT = 7103;
 const FIRST = ADDRESS.a;
 const SECOND = "10.79.1.21";
 const URLS = [`telnet://${ADDRESS.b}:${PORTS.tcp}`, `http://${ADDRESS.b}:${PORTS.http}`];
@@ -22,7 +23,10 @@ spec:
   process: { uid: ${UID.datagrams} }
   services:
     - name: shop
-      ports: [{ port: ${PORTS.http}, protocol: HTTP }, { port: ${PORTS.tcp}, protocol: TCP }]`;
+      ports:
+        - { port: ${PORTS.http}, protocol: HTTP }
+        - { port: ${PORTS.tcp}, protocol: TCP }
+        - { port: ${ONE_WORKER_PORT}, protocol: HTTP }`;
 
 let mesh: Mesh;
 
@@ -72,6 +76,30 @@ describe.skipIf(!can)("the source address that an app sees", () => {
     const url = `http://shop.default.svc.cluster.local:${PORTS.http}`;
     for (const bound of [SECOND, undefined, SECOND])
       expect(await seenAt(url, bound)).toBe(bound ?? FIRST);
+  });
+
+  test("connect() succeeds if only the bound address reaches the server", async () => {
+    const rule = `OUTPUT -s ${FIRST} -d ${ADDRESS.b} -j DROP`;
+    await configure(`iptables -I ${rule}`);
+    await expectSeen(SECOND, SECOND);
+    await configure(`iptables -D ${rule}`);
+    await expectSeen(FIRST);
+  });
+
+  test("a server with one worker serves a second address while the first keeps calling", async () => {
+    const script = `from http.server import *
+SimpleHTTPRequestHandler.protocol_version = "HTTP/1.1"
+HTTPServer(("", ${ONE_WORKER_PORT}), SimpleHTTPRequestHandler).serve_forever()`;
+    mesh.hosts.spawn("b", ["/usr/bin/python3", "-c", script], { uid: UID.datagrams, log: "one-worker" });
+    const isServed = async (bound: string) =>
+      (await seenAt(`http://${ADDRESS.b}:${ONE_WORKER_PORT}/`, bound))?.startsWith("<!DOCTYPE");
+    await eventually("the server responds", () => isServed(FIRST));
+    let isWaiting = true;
+    const second = isServed(SECOND).finally(() => {
+      isWaiting = false;
+    });
+    while (isWaiting) expect(await isServed(FIRST)).toBe(true);
+    expect(await second).toBe(true);
   });
 
   test("new connections follow a host that loses and regains its first address", async () => {

@@ -341,6 +341,7 @@ export class Host {
           },
           requestKeys: (url) => void this.wantedKeys.push(url),
         },
+        hasUnaccepted: () => false,
         isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
         ownerOf: (from) => {
           const uid = options.userOf?.(from);

@@ -87,6 +87,7 @@ export function realPlane(
     decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: () => 1_000, log: SILENT_LOG }),
     log: SILENT_LOG,
     tokens: { verify: async () => false, requestKeys: () => {} },
+    hasUnaccepted: () => false,
     isLocalAddress: () => false,
     ownerOf: () => undefined,
     useName: () => {},
