@@ -14,6 +14,10 @@ import type { ClientView, MeshView } from "./mesh-view.ts";
 
 /** A further check finds connections that were not accepted yet, and those that have not closed. */
 const RECHECK_MS = 3_000;
+/** Bounds the memory while changes follow each other faster than that. */
+const RECENT_MAX = 16;
+
+type Definitions = AppliedSelectors["definitions"];
 
 export interface ClientSocket {
   readonly from: OriginalDestination;
@@ -30,8 +34,8 @@ interface Tracked extends ClientSocket {
   readonly isSelected: boolean;
   /** When the connection was accepted. Undefined: before the first selectors arrived. */
   rules: AppliedSelectors["rules"] | undefined;
-  /** When the connection's workload was last known to be right. */
-  definitions: AppliedSelectors["definitions"] | undefined;
+  /** The connection's workload was right under one of these. Empty: as for `rules`. */
+  definitions: readonly Definitions[];
   owner: SocketOwner | undefined;
 }
 
@@ -47,15 +51,15 @@ export class ClientChanges {
   readonly #recheck: Deadline;
   #first: AppliedSelectors | undefined;
   #current: AppliedSelectors | undefined;
-  /** Lags until the further check, because the previous rules may have redirected a new connection. */
-  #settled: AppliedSelectors | undefined;
+  /** Oldest first. Until the further check, any of them may have redirected a new connection. */
+  #recent: readonly Definitions[] = [];
   /** Set once the thread serves UDP. */
   checkFlows: ((changeOf: ChangeOf) => void) | undefined;
 
   constructor(deps: ClientChangesDeps) {
     this.#deps = deps;
     this.#recheck = deps.context.deadline(() => {
-      this.#settled = this.#current;
+      this.#recent = this.#recent.slice(-1);
       this.check();
     });
   }
@@ -70,7 +74,7 @@ export class ClientChanges {
       identity: client.identity,
       isSelected: client !== client.mesh.client(undefined),
       rules: this.#current?.rules,
-      definitions: this.#settled?.definitions,
+      definitions: this.#recent,
       owner: undefined,
     });
   }
@@ -84,8 +88,9 @@ export class ClientChanges {
   /** Call once the kernel has these rules, so that a client that reconnects gets its new identity. */
   update(selectors: AppliedSelectors): void {
     this.#current = selectors;
+    this.#recent = [...this.#recent, selectors.definitions].slice(-RECENT_MAX);
     if (this.#first === undefined) {
-      this.#first = this.#settled = selectors;
+      this.#first = selectors;
       return;
     }
     this.check();
@@ -101,7 +106,8 @@ export class ClientChanges {
     const changeOf: ChangeOf = (key) => {
       const tracked = this.#tracked.get(key);
       if (tracked === undefined) return undefined;
-      tracked.definitions ??= this.#first?.definitions;
+      if (tracked.definitions.length === 0)
+        tracked.definitions = [(this.#first ?? current).definitions];
       const possible =
         tracked.is === "container"
           ? this.#clientsAt(view, tracked.from.address)
@@ -145,14 +151,17 @@ function compare(
 ): ClientChange | undefined {
   const others = possible.filter(({ identity }) => identity !== tracked.identity);
   if (others.length === 0) {
-    tracked.definitions = definitions;
+    tracked.definitions = [definitions];
     return possible.every(({ workloadName }) => workloadName === tracked.workload)
       ? undefined
       : "moved";
   }
   const isEdited = (workload = ""): boolean => {
-    const [before, now] = [tracked.definitions?.get(workload), definitions.get(workload)];
-    return before !== undefined && now !== undefined && before !== now;
+    const now = definitions.get(workload);
+    return (
+      now !== undefined &&
+      tracked.definitions.some((before) => (before.get(workload) ?? now) !== now)
+    );
   };
   const isCertain = others.length === possible.length;
   return isEdited(tracked.workload) ||

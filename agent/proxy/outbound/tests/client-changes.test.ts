@@ -81,3 +81,16 @@ test("a connection that the previous rules redirected is reset, although it is a
   const [late, right] = [connect("none"), connect(0)];
   expect([late(), right()]).toEqual(["reset", "open"]);
 });
+
+test.each([
+  ["was just created", undefined],
+  ["just had the same uid", uid(UID)],
+])("a corrected uid resets a connection, although the Workload %s", (_, first) => {
+  const { declare, connect } = host();
+  declare(first);
+  declare(uid(UID + 1));
+  const early = connect("none");
+  declare(uid(UID));
+  const [late, right] = [connect("none"), connect(0)];
+  expect([early(), late(), right()]).toEqual(["reset", "reset", "open"]);
+});
