@@ -104,7 +104,7 @@ function ruleLines(rule: Rule, families: readonly Family[]): string[] {
   if (only !== undefined && !families.includes(only)) return [];
   const written: readonly Family[] =
     isOfFamily || matches.some((match) => "set" in match || match.is === "led_to")
-      ? families
+      ? families.filter((family) => only === undefined || family === only)
       : ["ip"];
   return written.flatMap((family) =>
     verdictTexts(rule.verdict, family).map((verdict) => {

@@ -47,6 +47,7 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
   if (input.containerBridges.length === 0) return [];
   const verdict = { is: "call", chain: "containers_in" } as const;
   const apps = appPorts(input);
+  const held = toOthers(input, { is: "call", chain: "nfqueue" });
   const redirect = { is: "redirect", port: input.containerPort } as const;
   return [
     {
@@ -66,13 +67,20 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
       table: "mangle",
       entry: undefined,
       rules: [
+        // As in probeRules(), a passed probe comes first: each refusal in flight is a probe too.
+        ...held.map(
+          (rule): Rule => ({
+            ...rule,
+            matches: [...rule.matches, { is: "from_remembered", set: "probe_ok_tcp" }],
+          }),
+        ),
         {
           // These networks bypass the mesh.
           matches: [tcp, { is: "from_remembered", set: "probed_tcp" }],
           verdict: { is: "return" },
           why: "a firewall drops it",
         },
-        ...toOthers(input, { is: "call", chain: "nfqueue" }),
+        ...held,
       ],
     },
     {

@@ -134,6 +134,19 @@ for (const backend of can ? ["iptables", "nft"] : [])
       expect(await talk(remote, { host: "raw", port: 9000 }, "up", "hello")).toBe("hello");
     });
 
+    test("a container's connect() is refused while others are being refused", async () => {
+      const { vip4 } = await mesh.vipOf("web.default.mesh");
+      const program = `
+import errno, socket
+from concurrent.futures import ThreadPoolExecutor
+def connect(_):
+    with socket.socket() as client:
+        return client.connect_ex(("${vip4}", 82))
+connect(0)  # the probe of the firewall
+print(list(ThreadPoolExecutor(32).map(connect, range(20000))).count(errno.ECONNREFUSED))`;
+      expect(Number(await container.exec("python3", "-c", program))).toBe(20_000);
+    });
+
     test("a container's connections survive a conntrack flush, whichever side sends first", async () => {
       const remote = await container.remote();
       const flush = () => mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });

@@ -11,7 +11,8 @@ import { stackOf } from "../../../agent/base/errors.ts";
 export interface Conversation {
   /** Latin-1. */
   readonly text: string;
-  readonly how: "end" | "reset" | "timeout" | "enough" | "refused";
+  /** Other errors, such as a failed name lookup, appear with their code. */
+  readonly how: "end" | "reset" | "timeout" | "enough" | "refused" | `error ${string}`;
   readonly ms: number;
 }
 
@@ -50,9 +51,10 @@ function converse(options: ConverseOptions): Promise<Conversation> {
       if (enough?.test(text)) over("enough");
     });
     socket.on("end", () => over("end"));
-    socket.on("error", (error: NodeJS.ErrnoException) =>
-      over(error.code === "ECONNREFUSED" ? "refused" : "reset"),
-    );
+    socket.on("error", ({ code }: NodeJS.ErrnoException) => {
+      if (code === "ECONNREFUSED") over("refused");
+      else over(code === "ECONNRESET" || code === "EPIPE" ? "reset" : `error ${code}`);
+    });
   });
 }
 
