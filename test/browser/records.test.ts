@@ -9,6 +9,7 @@ import axe from "axe-core";
 import type { Page } from "playwright-core";
 import { WebSocket } from "ws";
 import { QUOTA_PATH } from "../../agent/api/session/session.ts";
+import type { TokenRequest, TokenResponse } from "../../agent/quota/messages.ts";
 import { meshctl } from "../support/base/cli-terminal.ts";
 import { addAbsentHosts, route, viewedMesh } from "../support/server/dashboard-mesh.ts";
 import { type ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
@@ -208,13 +209,24 @@ test("quotas: the page shows each consumer, the most used first", async () => {
     "claim=alice issuer=https://login.example.com",
     "header=sha256:ba7816bf8f01cfea414140de",
   ];
-  const request = { limit: "default/api:monthly", prefetch: 0, returned: 0, denied: 0 };
-  socket.send(
-    JSON.stringify(
-      [1_250, 50_000, 42_100].map((needed, id) => ({ ...request, id, needed, key: keys[id] })),
-    ),
+  const request = { limit: "default/api:monthly", prefetch: 0, returned: 0, kept: 0, denied: 0 };
+  // The leases must not count as used.
+  const requests = [1_250, 50_000, 42_100].map(
+    (needed, id): TokenRequest => ({ ...request, id, needed, key: keys[id] ?? "" }),
   );
-  await once(socket, "message");
+  const responses: TokenResponse[] = [];
+  socket.on("message", (text) => responses.push(...JSON.parse(String(text)).responses));
+  for (const batch of [
+    requests,
+    requests.map((first) => ({ ...first, needed: 0, lease: 5_000 })),
+  ]) {
+    socket.send(JSON.stringify(batch));
+    for (const count = responses.length + batch.length; responses.length < count; ) {
+      await Promise.race([once(socket, "message"), once(socket, "close")]);
+      expect(socket.readyState).toBe(socket.OPEN);
+    }
+  }
+  expect(responses.findLast(({ id }) => id === 2)?.grant?.tokens).toBeGreaterThan(500);
   socket.close();
   await page.goto(`${url}/dashboard/?again#/quotas`);
   await page.locator("#token, main tbody tr").first().waitFor();
@@ -224,5 +236,6 @@ test("quotas: the page shows each consumer, the most used first", async () => {
   }
   await shows("84 % used");
   expect(await column(1)).toEqual([...keys.slice(1), "<img src=x>", "(unused)"]);
+  expect((await run("meshctl quota")).out).toMatch(/ba7816\w+ +42,?(100|09\d) /);
   await checkView("quotas");
 });
