@@ -52,16 +52,17 @@ export function describe(name: string, define: () => void): void {
 }
 describe.skipIf = (isSkipped: boolean) => (isSkipped ? () => {} : describe);
 test.skipIf = (isSkipped: boolean) => (isSkipped ? () => {} : test);
-/** Supports only string rows, and at most one %s in the name. */
+/** Supports at most one %s in the name. A row is a text, or arguments that begin with a text. */
 test.each =
-  (rows: readonly string[]) =>
-  (name: string, run: (row: string) => void | Promise<void>, timeoutMs?: number): void => {
+  (rows: readonly unknown[]) =>
+  (name: string, run: (...row: unknown[]) => void | Promise<void>, timeoutMs?: number): void => {
     const parts = name.split("%s");
-    if (rows.length === 0 || rows.some((row) => typeof row !== "string"))
-      throw new Error(`test.each of ${format(rows)}: only texts, and at least one`);
+    const cases = rows.map((row) => [row].flat());
+    if (cases.length === 0 || cases.some(([label]) => typeof label !== "string"))
+      throw new Error(`test.each of ${format(rows)}: needs rows that begin with a text`);
     if (parts.length > 2 || parts.some((part) => /[%$]/.test(part)))
       throw new Error(`test.each names a test ${name}: only one %s is filled in`);
-    for (const row of rows) test(parts.join(row), () => run(row), timeoutMs);
+    for (const row of cases) test(parts.join(String(row[0])), () => run(...row), timeoutMs);
   };
 export const beforeAll = (run: Body): void => void scope.beforeAll.push(run);
 export const afterAll = (run: Body): void => void scope.afterAll.push(run);

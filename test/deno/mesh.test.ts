@@ -48,6 +48,14 @@ function underDeno(runtime: string): void {
     expect(suite("traffic/path-mtu", "both directions.*passes new")).toBe(1);
   });
 
+  test("TCP sockets behave as without a mesh", () => {
+    expect(suite("traffic/socket-behavior")).toBe(6);
+  });
+
+  test("unencrypted datagrams keep their DSCP, ECN, TTL and boundaries", () => {
+    expect(suite("traffic/datagram-behavior", "IPv4.*same DSCP")).toBe(1);
+  });
+
   test("agents and the config server agree on X25519, which is not post-quantum", () => {
     expect(suite("security/key-exchange")).toBe(2);
   });
@@ -72,8 +80,8 @@ function underDeno(runtime: string): void {
     expect(suite("lifecycle/staged", "a good change|requests hang")).toBe(2);
   });
 
-  test("a server is backed up and restored at another address", () => {
-    expect(suite("lifecycle/restore")).toBe(1);
+  test("a server is backed up and restored at another address, and quotas are served meanwhile", () => {
+    expect(suite("lifecycle/restore")).toBe(2);
   });
 
   test("go-spiffe uses the Workload API and the bundle endpoint", () => {
@@ -126,7 +134,8 @@ function underDeno(runtime: string): void {
   });
 
   test("mesh-wide rate limits hold, and survive a crash of the server", () => {
-    expect(suite("traffic/quotas")).toBe(3);
+    // Deno has no in-place upgrade.
+    expect(suite("traffic/quotas", "^(?!an agent that upgrades)")).toBe(3);
   });
 
   test("a dry run replays the calls that agents recorded", () => {

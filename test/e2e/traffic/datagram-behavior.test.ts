@@ -5,6 +5,8 @@ import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("UDP socket behavior"));
+/** Deno has no UDP inside the mesh. */
+const HAS_MESH_UDP = process.env["IRONMESH_TEST_RUNTIME"] !== "deno";
 const PORT = {
   member: 5301,
   external: 5302,
@@ -39,10 +41,11 @@ describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (fa
     }
     await mesh.meshctl("grant", "add", "a", "default/edge");
     await mesh.apply(resources(address.c));
-    await eventually(
-      "the gateway serves",
-      async () => typeof (await run("c", "observe", address.a, PORT.gateway)) === "object",
-    );
+    if (HAS_MESH_UDP)
+      await eventually(
+        "the gateway serves",
+        async () => typeof (await run("c", "observe", address.a, PORT.gateway)) === "object",
+      );
   });
   afterAll(() => mesh?.down());
 
@@ -53,15 +56,18 @@ describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (fa
       await mesh.vipOf("marks.default.mesh"),
       await mesh.vipOf("marks.example.com"),
     ];
-    for (const path of [
-      ["a", member.vip4, PORT.member],
-      ["a", member.vip6, PORT.member],
+    const plain = [
       ["a", external.vip4, PORT.external],
       ["a", external.vip6, PORT.external],
-      ["b", address.b, PORT.member],
       ["c", address.b, PORT.member],
+    ] as const;
+    const encrypted = [
+      ["a", member.vip4, PORT.member],
+      ["a", member.vip6, PORT.member],
+      ["b", address.b, PORT.member],
       ["c", address.a, PORT.gateway],
-    ] as const)
+    ] as const;
+    for (const path of HAS_MESH_UDP ? [...plain, ...encrypted] : plain)
       expect([path, await run(path[0], "observe", path[1], path[2])]).toEqual([path, direct]);
   });
 

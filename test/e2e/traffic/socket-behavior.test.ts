@@ -49,7 +49,12 @@ const BARE = {
   "outage_in_body:HTTP": "HTTP/1.1 200",
   "pause_in_head:HTTP": "HTTP/1.1 200",
 };
-const CASES = Object.keys(BARE);
+/** The run under Deno omits the cases that wait for a timeout. */
+const SELECTED = Object.entries(BARE).filter(
+  ([name]) =>
+    process.env["IRONMESH_TEST_RUNTIME"] !== "deno" || !/^late_|outage|^pause_/.test(name),
+);
+const CASES = SELECTED.map(([name]) => name);
 
 /** These describe one TCP connection, and the agent has one to each side. */
 const PROXIED = { dscp: "0", ttl: "64", max_segment: "False", unacknowledged: "False" };
@@ -120,6 +125,9 @@ describe.skipIf(!can)("TCP sockets behave as without a mesh, except as documente
     test(`for ${name}`, async () => {
       const run = await runs[i];
       expect(run?.stderr).toBe("");
-      expect(JSON.parse(run?.stdout ?? "")).toEqual({ ...BARE, ...differences });
+      expect(JSON.parse(run?.stdout ?? "")).toEqual({
+        ...Object.fromEntries(SELECTED),
+        ...differences,
+      });
     });
 });
