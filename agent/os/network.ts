@@ -1,13 +1,14 @@
 // Implements the Network interface (agent/base/net/net.ts) on real sockets. Plain sockets use our
 // epoll loop. Mesh connections and TLS origination use the runtime's TLS.
 import { type Log, SILENT_LOG } from "../base/log.ts";
-import type {
-  DialTarget,
-  Network,
-  PlainTarget,
-  Scratch,
-  Stream,
-  StreamHandler,
+import {
+  type DialTarget,
+  type Network,
+  type PlainTarget,
+  type Scratch,
+  type Stream,
+  type StreamHandler,
+  UNIX,
 } from "../base/net/net.ts";
 import { err, type Result } from "../base/result.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
@@ -21,9 +22,6 @@ import { SCRATCH_END, TcpStream } from "./tcp/tcp.ts";
 import type { AppDials } from "./tcp/transparent-dial.ts";
 import type { MeshTls } from "./tls/mesh-tls.ts";
 import { TlsOriginator } from "./tls/originate.ts";
-
-/** Prefix of a unix socket address: a file system path, or `@NAME` for an abstract socket. */
-const UNIX = "unix://";
 
 export class OsNetwork implements Network {
   readonly scratch: Scratch;

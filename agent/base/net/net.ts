@@ -454,3 +454,6 @@ export const IGNORE: StreamHandler = {
   onEnd() {},
   onClose() {},
 };
+
+/** Prefix of a unix socket address: a file system path, or `@NAME` for an abstract socket. */
+export const UNIX = "unix://";
