@@ -18,11 +18,10 @@ export function contestedAddresses(
   for (const address of addresses)
     for (const { port } of own) opened.open(PART_KEYS.endpoint(address, port.appPort));
   const { clusters, endpoints, host } = opened.snapshot;
-  const contested = new Set<string>();
-  for (const cluster of clusters)
-    for (const index of allEndpointsOf(cluster)) {
+  const contested = clusters.flatMap((cluster) =>
+    allEndpointsOf(cluster).flatMap((index) => {
       const endpoint = endpoints[index];
-      if (endpoint?.otherAddresses === undefined || endpoint.host === host.name) continue;
+      if (endpoint?.otherAddresses === undefined || endpoint.host === host.name) return [];
       const isReplica = own.some(
         ({ workload, port }) =>
           port.appPort === endpoint.port &&
@@ -31,8 +30,11 @@ export function contestedAddresses(
           (workload.identity === endpoint.mesh?.identity ||
             port.services.some(({ service }) => service === cluster.service)),
       );
-      for (const address of isReplica ? endpoint.otherAddresses : [])
-        if (!endpoint.conflictAddresses?.includes(address)) contested.add(address);
-    }
-  return addresses.filter((address) => contested.has(address));
+      const { otherAddresses, conflictAddresses = [] } = endpoint;
+      return isReplica
+        ? otherAddresses.filter((address) => !conflictAddresses.includes(address))
+        : [];
+    }),
+  );
+  return addresses.filter((address) => contested.includes(address));
 }

@@ -104,6 +104,7 @@ describe.each([
         decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: Date.now, log: SILENT_LOG }),
         log: SILENT_LOG,
         tokens: { verify: async () => false, requestKeys: () => {} },
+        hasUnaccepted: () => false,
         isLocalAddress: () => false,
         ownerOf: () => undefined,
         useName: () => {},

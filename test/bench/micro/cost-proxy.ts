@@ -136,6 +136,7 @@ export function planeOf(
     decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: () => 1_000, log: SILENT_LOG }),
     log: SILENT_LOG,
     tokens: { verify: async () => true, requestKeys: () => {} },
+    hasUnaccepted: () => false,
     isLocalAddress: () => false,
     ownerOf: () => undefined,
     useName: () => {},

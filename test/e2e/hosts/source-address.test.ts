@@ -90,7 +90,10 @@ describe.skipIf(!can)("the source address that an app sees", () => {
     const script = `from http.server import *
 SimpleHTTPRequestHandler.protocol_version = "HTTP/1.1"
 HTTPServer(("", ${ONE_WORKER_PORT}), SimpleHTTPRequestHandler).serve_forever()`;
-    mesh.hosts.spawn("b", ["/usr/bin/python3", "-c", script], { uid: UID.datagrams, log: "one-worker" });
+    mesh.hosts.spawn("b", ["/usr/bin/python3", "-c", script], {
+      uid: UID.datagrams,
+      log: "one-worker",
+    });
     const isServed = async (bound: string) =>
       (await seenAt(`http://${ADDRESS.b}:${ONE_WORKER_PORT}/`, bound))?.startsWith("<!DOCTYPE");
     await eventually("the server responds", () => isServed(FIRST));

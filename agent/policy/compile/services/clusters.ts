@@ -232,22 +232,20 @@ export class Clusters {
     const isNowhere = service.isOriginalDst && subset === undefined;
     const usesOriginalDst = (isNowhere || policy.passesThrough) && policy.tls !== "mutual";
     const all = this.#endpointsOf(service, port, labels, { policy, rule, variant });
-    const endpoints = all.filter((at) => !this.endpoints[at]?.isUnready);
-    const unreadyEndpoints = all.filter((at) => this.endpoints[at]?.isUnready);
-    this.#warnIfParsed(service, port, secured, endpoints);
+    const byReadiness = this.#splitByReadiness(all);
+    this.#warnIfParsed(service, port, secured, byReadiness.endpoints);
     return {
       name,
       service: index,
       port: port.port,
       subset,
-      endpoints,
-      ...(unreadyEndpoints.length === 0 ? {} : { unreadyEndpoints }),
+      ...byReadiness,
       ...(usesOriginalDst ? { isOriginalDst: true } : {}),
       balancer: policy.balancer,
       ...policy.options,
       ...(needsHttp2(query, port) ? { isGrpc: true } : {}),
       limits: policy.limits,
-      ...this.#ejection(service, rule, policy, endpoints),
+      ...this.#ejection(service, rule, policy, byReadiness.endpoints),
       ...(clientTls === undefined
         ? {}
         : { tls: { names: service.certificateNames, ...clientTls } }),
@@ -383,6 +381,12 @@ export class Clusters {
     if (tls === "mutual") warn("spec.trafficPolicy.tls.mode", "ISTIO_MUTUAL leaves no endpoint");
   }
 
+  #splitByReadiness(all: readonly number[]): Pick<Cluster, "endpoints" | "unreadyEndpoints"> {
+    const endpoints = all.filter((at) => !this.endpoints[at]?.isUnready);
+    const unreadyEndpoints = all.filter((at) => this.endpoints[at]?.isUnready);
+    return unreadyEndpoints.length === 0 ? { endpoints } : { endpoints, unreadyEndpoints };
+  }
+
   #endpointsOf(
     service: ServiceSource,
     port: PortSource,
@@ -402,20 +406,16 @@ export class Clusters {
         (one) => one.port === port.port && (!hasTwin || (one.isUdp === true) === isUdp),
       )?.targetPort;
       if (target === undefined || !labelsMatch(labels, source.labels)) continue;
-      const address = source.address.includes(":")
-        ? (canonicalAddress(source.address) ?? source.address)
-        : source.address;
       const remote = this.#deps.networks.routeTo(source);
-      const id = `${remote === undefined ? "" : `${remote.network}/`}${hostPort(address, target)}`;
+      const { address, id } = endpointAddress(source.address, target, remote?.network);
       if (seen.has(id)) continue;
       if (!source.isUnready) seen.add(id);
       const way =
         remote === undefined
           ? this.#directRoute(service, source, { port, target, id }, by)
           : this.#gatewayRoute(service, source, { target, id, isUdp, remote }, by);
-      if (way === "none") continue;
+      if (way === "none" || (source.isUnready && way.mesh === undefined)) continue;
       const { mesh } = way;
-      if (source.isUnready && mesh === undefined) continue;
       found.push(
         this.#endpoint({ id, address, port: target, isUdp, service, source, mesh, ...by }),
       );
@@ -653,4 +653,10 @@ function conflictsOf(
   return conflicts.length === 0
     ? {}
     : { conflictAddresses: conflicts.map(({ address }) => address) };
+}
+
+/** Returns the canonical form of an address or host name, and the Endpoint's id. */
+function endpointAddress(written: string, port: number, network: string | undefined) {
+  const address = written.includes(":") ? (canonicalAddress(written) ?? written) : written;
+  return { address, id: `${network === undefined ? "" : `${network}/`}${hostPort(address, port)}` };
 }
