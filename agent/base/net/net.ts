@@ -89,6 +89,8 @@ export interface Stream {
   setUserTimeout?(ms: number): void;
   /** On a TLS connection to an agent: true from StreamHandler.onSilence() until the peer responds. */
   readonly isSilent?: boolean;
+  /** On a TLS connection to an agent: how long TCP's handshake took, once it is complete. */
+  readonly connectMs?: number | undefined;
   /** Makes an accepted TLS connection notice silence, as a dialled one does. */
   watchSilence?(): void;
   /** On a TLS connection: write() blocks while the kernel has this many unsent bytes. */
@@ -457,3 +459,13 @@ export const IGNORE: StreamHandler = {
 
 /** Prefix of a unix socket address: a file system path, or `@NAME` for an abstract socket. */
 export const UNIX = "unix://";
+
+/** Three of these stay below the 10 s for which a lost stream waits (relay-state.ts). */
+const ROUND_TRIP_MS_MAX = 3_000;
+
+/**
+ * The further time that a dial gets once, at its timeout. TLS and a first exchange need more round
+ * trips than a program's connect(), and on a congested link each takes seconds.
+ */
+export const handshakeGraceMs = (stream: Stream | undefined): number =>
+  3 * Math.min(stream?.connectMs ?? 0, ROUND_TRIP_MS_MAX);

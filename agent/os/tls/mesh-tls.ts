@@ -374,8 +374,12 @@ export class MeshTls {
     const fd = bound?.ok === true ? bound : connectFrom(this.#loop, to, undefined);
     if (stream.dialling !== undefined)
       stream.dialling.redial = mss ? undefined : () => this.#connect(stream, target, context);
+    const startMs = this.#loop.nowMs();
     if (fd.ok)
-      stream.whenConnected(fd.value, () => this.#startTls(stream, fd.value, target, context));
+      stream.whenConnected(fd.value, () => {
+        stream.connectMs = this.#loop.nowMs() - startMs;
+        this.#startTls(stream, fd.value, target, context);
+      });
     else this.#failSoon(stream, fd.error);
     return true;
   }

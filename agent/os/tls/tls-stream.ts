@@ -106,6 +106,7 @@ export class TlsStream implements Stream {
   isRefused = false;
   readonly #loop: Loop;
   readonly #view: Buffer;
+  connectMs: number | undefined;
   #socket: RawSocket | undefined;
   /** The socket until the runtime gets it. */
   #connecting: TcpStream | undefined;

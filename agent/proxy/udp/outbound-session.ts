@@ -8,7 +8,7 @@
 // For the same reason it outlasts an outage of up to outageMs (ADR 142).
 import type { DatagramSocket, IpFields } from "../../base/net/datagrams.ts";
 import { TAG_BYTES } from "../../base/net/datagrams.ts";
-import type { MeshTarget, Stream } from "../../base/net/net.ts";
+import { handshakeGraceMs, type MeshTarget, type Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "../../protocol/mesh/datagram-cipher.ts";
 import { ErrorBoundary } from "../connection/error-boundary.ts";
@@ -53,6 +53,7 @@ export class OutboundSession extends ErrorBoundary {
   readonly #path: PathMonitor;
   readonly #onOver: (code: string) => void;
   #stream: Stream;
+  #isExtended = false;
   #socket: DatagramSocket | undefined;
   #keys: KeyPhases | undefined;
   #rekey: RekeyConnection | undefined;
@@ -65,7 +66,7 @@ export class OutboundSession extends ErrorBoundary {
     this.as = target.as;
     this.#onOver = onOver;
     this.quietSinceMs = this.context.nowMs();
-    this.#limit = this.context.deadline(() => this.#end("ETIMEDOUT"));
+    this.#limit = this.context.deadline(() => this.#onLimit());
     this.#limit.set(this.quietSinceMs + udp.bounds.dialTimeoutMs);
     this.#path = new PathMonitor(udp, {
       isSilent: () => this.isSilent,
@@ -111,6 +112,14 @@ export class OutboundSession extends ErrorBoundary {
       onHandshake: (handshake) => this.#keys?.prepare(handshake),
       onFailure,
     });
+  }
+
+  #onLimit(): void {
+    const graceMs =
+      this.state === "dialling" && !this.#isExtended ? handshakeGraceMs(this.#stream) : 0;
+    this.#isExtended = true;
+    if (graceMs > 0) this.#limit.set(this.context.nowMs() + graceMs);
+    else this.#end("ETIMEDOUT");
   }
 
   #ping(): void {

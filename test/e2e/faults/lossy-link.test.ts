@@ -41,24 +41,37 @@ async function packetsOf(host: "a" | "b", direction: "rx" | "tx"): Promise<numbe
   return Number((await mesh.hosts.run(host, command, { uid: 0 })).stdout);
 }
 
-timed(can, "a link with a round trip of 40 ms and 3 % loss", () => {
-  beforeAll(async () => {
-    mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
-      const endOf = (host: "a" | "b") => ({
-        namespace: hosts.namespaceOf(host),
-        address: ADDRESS[host],
-      });
-      await impairLink(hosts.directory, [endOf("a"), endOf("b")], {
-        roundTripMs: 40,
-        lossPercent: 3,
-      });
+async function start(impairment: Parameters<typeof impairLink>[2]): Promise<void> {
+  mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
+    const endOf = (host: "a" | "b") => ({
+      namespace: hosts.namespaceOf(host),
+      address: ADDRESS[host],
     });
-    ({ env } = await PeerPrograms.unpack(mesh.hosts, undefined, /^(lib|redis|nghttp2)/));
-    const redis = ["redis-server", "--protected-mode", "no", "--save", ""];
-    mesh.hosts.spawn("b", redis, { uid: UID.redis, env, log: "redis" });
-    await eventually("Redis listens", () => mesh.log("redis").includes("Ready to accept"));
-    await mesh.apply(peerWorkload("redis", UID.redis, 6379, PEERS.redis, "TCP") + NO_RETRIES);
-  }, LIMIT_MS);
+    await impairLink(hosts.directory, [endOf("a"), endOf("b")], impairment);
+  });
+  ({ env } = await PeerPrograms.unpack(mesh.hosts, undefined, /^(lib|redis|nghttp2)/));
+  const redis = ["redis-server", "--protected-mode", "no", "--save", ""];
+  mesh.hosts.spawn("b", redis, { uid: UID.redis, env, log: "redis" });
+  await eventually("Redis listens", () => mesh.log("redis").includes("Ready to accept"));
+  await mesh.apply(peerWorkload("redis", UID.redis, 6379, PEERS.redis, "TCP") + NO_RETRIES);
+}
+
+timed(can, "a link with a round trip of 3 s", () => {
+  beforeAll(() => start({ roundTripMs: 3_000, lossPercent: 0 }), LIMIT_MS);
+  afterAll(() => mesh?.down());
+
+  test(
+    "first connections open",
+    async () => {
+      const calls = ["timeout 90 redis-cli -h redis ping", "curl -sSf -m 90 http://web/slow/1"];
+      expect(await Promise.all(calls.map(sh))).toEqual(["PONG", "slow"]);
+    },
+    LIMIT_MS,
+  );
+});
+
+timed(can, "a link with a round trip of 40 ms and 3 % loss", () => {
+  beforeAll(() => start({ roundTripMs: 40, lossPercent: 3 }), LIMIT_MS);
   afterAll(() => mesh?.down());
 
   test(

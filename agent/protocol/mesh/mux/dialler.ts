@@ -1,7 +1,7 @@
 // Chooses the session for each dialled stream, and opens, replaces and closes those sessions. A
 // session belongs to one pair of identities and one target, so streams share only with their equals.
 import type { Timer } from "../../../base/clock.ts";
-import type { MeshTarget, Network } from "../../../base/net/net.ts";
+import { handshakeGraceMs, type MeshTarget, type Network } from "../../../base/net/net.ts";
 import { userTimeoutMsOf } from "../../../base/net/user-timeout.ts";
 import { MuxSession, type MuxSessionDeps, type MuxSessionEvents } from "./session.ts";
 import type { MuxStream } from "./stream.ts";
@@ -181,14 +181,22 @@ export class MuxDialler {
     };
     const session = new MuxSession(this.#deps, events, target);
     sessions.push(session);
-    this.#expireAfter(session, CONNECT_MS);
+    const extend = (): void => {
+      this.#expireAfter(session, handshakeGraceMs(session.connection));
+      session.failResumeRequests();
+    };
+    this.sessions.set(session, this.#deps.timers.after(CONNECT_MS, extend));
     session.connection = this.#deps.network.dial({ ...target, alpn: this.#sessionAlpn }, session);
     return session;
   }
 
   #onEmpty(session: MuxSession): void {
-    if (session.isConnecting) session.reset();
-    else if (session.retirement === "none")
+    if (session.isConnecting) {
+      // A caller that has timed out tries again, and would time out in a new handshake too.
+      const isProgressing =
+        session.retirement === "none" && handshakeGraceMs(session.connection) > 0;
+      if (!isProgressing) session.reset();
+    } else if (session.retirement === "none")
       this.#expireAfter(session, session.target?.dedicatedTo === undefined ? IDLE_MS : CONNECT_MS);
     else {
       this.#expireAfter(session, CLOSE_MS);
