@@ -104,3 +104,14 @@ export interface ConditionMatch {
   readonly values?: Patterns | undefined;
   readonly notValues?: Patterns | undefined;
 }
+
+/** True if no policy applies, so everything is allowed without evaluation. */
+export const isOpen = ({ deny, allow, extAuthz }: Authorization): boolean =>
+  deny.length === 0 && allow.length === 0 && extAuthz === undefined;
+
+/**
+ * True if there are AUDIT or dry-run policies, whose matches must be logged although they never
+ * deny.
+ */
+export const hasAuditOrDryRun = ({ audit, dryRun }: Authorization): boolean =>
+  audit !== undefined || dryRun !== undefined;

@@ -8,7 +8,7 @@ import { parseListenAddress } from "../base/net/listen-address.ts";
 import type { Owner } from "../os/host/cgroup.ts";
 import type { ContainerBridge } from "../os/host/container-bridges.ts";
 import type { SliceState } from "../os/host/slice.ts";
-import { hasAuditOrDryRun, isOpen } from "../policy/authz/authorize.ts";
+import { hasAuditOrDryRun, isOpen } from "../policy/authorization-rules.ts";
 import { addressesOf } from "../policy/clusters.ts";
 import type { LocalWorkload, ProcessSelector } from "../policy/local-workload.ts";
 import { cgroupsOf, containersOf } from "../policy/lookup/process-selectors.ts";

@@ -4,13 +4,9 @@
 import type { Clock } from "../../base/clock.ts";
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 import type { Authorization } from "../../policy/authorization-rules.ts";
+import { hasAuditOrDryRun } from "../../policy/authorization-rules.ts";
 import type { AuthzInput } from "../../policy/authz/attributes.ts";
-import {
-  auditsOf,
-  dryRunVerdict,
-  hasAuditOrDryRun,
-  isAllowed,
-} from "../../policy/authz/authorize.ts";
+import { auditsOf, dryRunVerdict, isAllowed } from "../../policy/authz/authorize.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { SeriesTable } from "../metrics/series.ts";

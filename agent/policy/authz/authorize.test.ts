@@ -2,9 +2,10 @@
 
 import { describe, expect, test } from "bun:test";
 import type { Authorization, AuthorizationRule } from "../authorization-rules.ts";
+import { isOpen } from "../authorization-rules.ts";
 import type { Caller, RequestView } from "../request-view.ts";
 import { headerReader } from "../request-view.ts";
-import { authorizeConnection, authorizeRequest, isOpen } from "./authorize.ts";
+import { authorizeConnection, authorizeRequest } from "./authorize.ts";
 import { matchesPattern } from "./patterns.ts";
 
 const PAGE: Caller = { identity: "spiffe://lab/ns/default/sa/productpage", address: "10.0.0.1" };

@@ -3,11 +3,12 @@
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
 // For opaque TCP: https://istio.io/latest/docs/tasks/security/authorization/authz-tcp/
 
-import type {
-  Authorization,
-  AuthorizationRules,
-  ExtAuthzRules,
-  OperationMatch,
+import {
+  type Authorization,
+  type AuthorizationRules,
+  type ExtAuthzRules,
+  isOpen,
+  type OperationMatch,
 } from "../authorization-rules.ts";
 import type { InboundPort } from "../local-workload.ts";
 import { isInScope } from "../policy-scope.ts";
@@ -30,20 +31,9 @@ const OPEN: Verdict = { allowed: true };
 export const violatesStrictMtls = (caller: Caller, port: InboundPort): boolean =>
   caller.identity === undefined && port.mtls === "strict";
 
-/** True if no policy applies, so everything is allowed without evaluation. */
-export const isOpen = ({ deny, allow, extAuthz }: Authorization): boolean =>
-  deny.length === 0 && allow.length === 0 && extAuthz === undefined;
-
 /** True if one of the provider's CUSTOM policies matches the call. */
 export const needsExtAuthz = ({ policies }: ExtAuthzRules, input: AuthzInput): boolean =>
   policies.some((policy) => appliesTo(policy, input) && anyRuleMatches(policy, input, "deny"));
-
-/**
- * True if there are AUDIT or dry-run policies, whose matches must be logged although they never
- * deny.
- */
-export const hasAuditOrDryRun = ({ audit, dryRun }: Authorization): boolean =>
-  audit !== undefined || dryRun !== undefined;
 
 export const isAllowed = (authorization: Authorization, input: AuthzInput): boolean =>
   decide(authorization, input).allowed;

@@ -1,7 +1,8 @@
 // RBAC filter: enforces a workload's DENY and ALLOW AuthorizationPolicies. A denial is a 403.
 import type { SeriesTable } from "../../observe/metrics/series.ts";
 import type { Authorization } from "../../policy/authorization-rules.ts";
-import { authorizeRequest, isOpen } from "../../policy/authz/authorize.ts";
+import { isOpen } from "../../policy/authorization-rules.ts";
+import { authorizeRequest } from "../../policy/authz/authorize.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
 import { withDecision } from "../http/request/denial.ts";

@@ -9,10 +9,9 @@ import {
   ConnectionFamily,
   type Traffic,
 } from "../../observe/metrics/request-metrics.ts";
+import { hasAuditOrDryRun, isOpen } from "../../policy/authorization-rules.ts";
 import {
   authorizeConnection,
-  hasAuditOrDryRun,
-  isOpen,
   needsServerName,
   violatesStrictMtls,
 } from "../../policy/authz/authorize.ts";
