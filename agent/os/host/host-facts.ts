@@ -1,16 +1,18 @@
 // Read-only facts about this host: addresses, IPv6 support, users and groups.
 import { existsSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
+import { isLoopback } from "../../base/net/ip-text.ts";
 
-/** Addresses of this host that other hosts can dial. Excludes loopback and link-local addresses. */
+/**
+ * Addresses of this host that other hosts may dial. Excludes the loopback and link-local ranges.
+ * Other addresses on `lo` can be routed to the host. They come last, because hosts often share them.
+ */
 export function hostAddresses(): readonly string[] {
   return Object.values(networkInterfaces())
     .flatMap((addresses) => addresses ?? [])
-    .filter(
-      (one) =>
-        !one.internal && !one.address.startsWith("fe80:") && !one.address.startsWith("169.254."),
-    )
-    .map((one) => one.address);
+    .sort((a, b) => Number(a.internal) - Number(b.internal))
+    .map(({ address }) => address)
+    .filter((address) => !isLoopback(address) && !/^(?:fe80:|169\.254\.)/.test(address));
 }
 
 /**

@@ -11,15 +11,27 @@ const can = await canRun("a host's other addresses");
 const SECOND = "10.79.1.22";
 /** Every host with containers has this address, so it identifies none of them. */
 const BRIDGE = "172.17.0.1";
+/** On `lo` of host b. Every host has a route to it. */
+const ROUTED = "10.88.0.1";
+/** On `lo` of host b. As with LVS direct routing, the server's replies to it never reach b. */
+const BALANCED = "10.88.0.2";
+/** On `lo` of hosts a and b. The server's route leads to b. */
+const ANYCAST = "10.88.0.3";
 
 let mesh: Mesh;
 
 beforeAll(async () => {
   if (!can) return;
   mesh = await Mesh.up([], [], ["--advertise", ADDRESS6.c], undefined, async (hosts) => {
-    const on = (host: "a" | "b", args: string) =>
+    const on = (host: "a" | "b" | "c", args: string) =>
       runOrThrow(["ip", "-n", hosts.namespaceOf(host), ...args.split(" ")]);
     await on("b", `addr add ${SECOND}/24 dev eth0`);
+    for (const address of [BALANCED, ANYCAST, ROUTED])
+      await on("b", `addr add ${address}/32 dev lo`);
+    await on("a", `addr add ${ANYCAST}/32 dev lo`);
+    await on("a", `route add 10.88.0.0/24 via ${ADDRESS.b}`);
+    await on("c", `route add 10.88.0.0/24 via ${ADDRESS.b}`);
+    await on("c", `route add blackhole ${BALANCED}`);
     for (const host of ["a", "b"] as const) {
       await on(host, "link add bridge0 type bridge");
       await on(host, `addr add ${BRIDGE}/16 dev bridge0`);
@@ -38,12 +50,22 @@ const callerSeen = async (address: string): Promise<string> => {
 describe.skipIf(!can)("a host's other addresses", () => {
   test("are routed through the mesh once the host has connected to the server from them", async () => {
     expect(await callerSeen(ADDRESS.b)).toBe("client");
-    for (const address of [`[${ADDRESS6.b}]`, SECOND])
+    for (const address of [`[${ADDRESS6.b}]`, SECOND, ROUTED])
       await eventually(
         `requests to ${address} have the client's identity`,
         async () => (await callerSeen(address)) === "client",
         20_000,
       );
+  });
+
+  test("exclude a load balancer's address on lo, which keeps working", async () => {
+    expect(await callerSeen(BALANCED)).toBe("nobody");
+  });
+
+  test("leave a call to an anycast address on the client's host, if that has it too", async () => {
+    await expect(mesh.curl("-m", "2", `http://${ANYCAST}:${BACKEND.http}/`)).rejects.toThrow(
+      "connect",
+    );
   });
 
   test("exclude a container bridge's address, which stays local to the client's host", async () => {
