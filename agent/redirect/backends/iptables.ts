@@ -266,14 +266,21 @@ export function iptablesText(plan: RedirectPlan): string {
     .join("\n");
 }
 
+/**
+ * The size options of a set that rules add to. The kernel grows the hash table only for additions
+ * from user space. A rule's addition fails if its bucket has 12 elements, so the table starts at its
+ * full size. An empty bucket costs 8 bytes.
+ */
+const dynamicSize = (elements: number): string => `hashsize ${elements} maxelem ${elements}`;
+
 export const createSets = (plan: RedirectPlan, family: Family): string[] => {
   const inet = family === "ip" ? "inet" : "inet6";
   const endpoints = `create ${setName("endpoints", family)} hash:ip,port family ${inet} maxelem 65536`;
   const dns = `create ${setName("dns", family)} hash:ip,port family ${inet} timeout 1`;
-  const callers = `create ${setName("clients", family)} hash:ip,port family ${inet} timeout ${CALLERS_SECONDS} maxelem ${CALLERS_MAX}`;
+  const callers = `create ${setName("clients", family)} hash:ip,port family ${inet} timeout ${CALLERS_SECONDS} ${dynamicSize(CALLERS_MAX)}`;
   const memories = dynamicSetsOf(plan).map(
     ({ set, seconds }) =>
-      `create ${memorySet(set, family)} hash:ip family ${inet} netmask ${family === "ip" ? 24 : 64} maxelem 4096 timeout ${seconds}`,
+      `create ${memorySet(set, family)} hash:ip family ${inet} netmask ${family === "ip" ? 24 : 64} ${dynamicSize(4_096)} timeout ${seconds}`,
   );
   return [
     endpoints,

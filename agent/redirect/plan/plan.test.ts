@@ -83,6 +83,15 @@ describe("the plan's text matches the golden file", () => {
   }
 });
 
+test("every ipset that rules add to has a bucket per element, because it cannot grow", () => {
+  const workloads = INPUT.workloads.map((workload) => ({ ...workload, udpPorts: [7_004] }));
+  const text = textOf({ workloads });
+  const names = new Set(text.match(/(?<=--add-set )\w+/g));
+  expect(names).toContain("ironmesh_clients_ip");
+  for (const name of names)
+    expect(text.match(`create ${name} .*`)?.[0]).toMatch(/ hashsize (\d+) maxelem \1\b/);
+});
+
 test("no nft chain has a name that nft before 1.0 reserves", () => {
   expect(textOf({ backend: "nft" })).not.toMatch(/(chain|jump) (in|out) /);
 });
