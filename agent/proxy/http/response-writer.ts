@@ -6,7 +6,7 @@ import { encodeReply } from "../../protocol/http1/local-reply.ts";
 import { SendBuffer } from "../buffers/send-buffer.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 import { Dechunker } from "./request/dechunker.ts";
-import type { HeadSender } from "./request/head-sender.ts";
+import type { ConnectionOption, HeadSender } from "./request/head-sender.ts";
 import type { FieldPlan, LocalReply } from "./request/traffic-plan.ts";
 
 type WriterContext = Pick<ThreadContext, "buffers"> & { readonly sender: HeadSender };
@@ -27,7 +27,7 @@ export class ResponseWriter {
   /** True once the whole response was passed to this writer. Some of it may be unsent. */
   isComplete = false;
   #isHead = false;
-  /** An HTTP/1.0 client: no interim responses, no chunking, one request. */
+  /** An HTTP/1.0 client: no interim responses and no chunking. */
   isHttp10 = false;
   /** An HTTP/0.9 client: no response head either. */
   #isSimple = false;
@@ -56,7 +56,13 @@ export class ResponseWriter {
     this.#isHead = head.isHead;
     this.isHttp10 = head.minorVersion === 0;
     this.#isSimple = head.isSimple;
-    this.keepsAlive = head.keepAlive && !this.isHttp10;
+    this.keepsAlive = head.keepAlive;
+  }
+
+  /** An HTTP/1.0 client expects a close unless the response says otherwise (RFC 9112 C.2.2). */
+  get #option(): ConnectionOption | undefined {
+    if (!this.keepsAlive) return "close";
+    return this.isHttp10 ? "keep-alive" : undefined;
   }
 
   /** Sends a local reply and returns its length in bytes. */
@@ -69,7 +75,8 @@ export class ResponseWriter {
     const bytes = encodeReply({
       status,
       body: content ?? body,
-      fields,
+      fields:
+        this.#option === "keep-alive" ? [...(fields ?? []), ["connection", "keep-alive"]] : fields,
       isLast: !this.keepsAlive,
       isHead: this.#isHead,
     });
@@ -94,6 +101,7 @@ export class ResponseWriter {
     const { sender } = this.#context;
     const strips = this.isHttp10 && head.isChunked;
     if (strips) {
+      this.keepsAlive = false; // only a close can end the decoded body
       head.drop("transfer-encoding");
       this.#dechunker = new Dechunker();
     }
@@ -103,7 +111,7 @@ export class ResponseWriter {
     }
     const until = strips ? headEnd : stop;
     const room = until === stop ? limit : 0; // chunks that follow must not be overwritten
-    const cut = sender.writeResponse(head, plan, !this.keepsAlive, bytes, headEnd, until, room);
+    const cut = sender.writeResponse(head, plan, this.#option, bytes, headEnd, until, room);
     if (cut < 0) return -1;
     const sent = sender.end - sender.start + stop - cut;
     connection.sendResponse(sender.bytes, sender.start, sender.end);
@@ -115,7 +123,8 @@ export class ResponseWriter {
   sendInterim(head: ResponseHead, bytes: Uint8Array, headEnd: number): boolean {
     if (this.isHttp10) return true;
     const { sender } = this.#context;
-    if (sender.writeResponse(head, undefined, false, bytes, headEnd, headEnd, 0) < 0) return false;
+    if (sender.writeResponse(head, undefined, undefined, bytes, headEnd, headEnd, 0) < 0)
+      return false;
     this.#exchange.connection.sendResponse(sender.bytes, sender.start, sender.end);
     return true;
   }

@@ -83,7 +83,7 @@ export function openTunnel(
   const reauthorize = (): boolean => role.reauthorize(request);
   if (
     !reauthorize() ||
-    sender.writeResponse(responseHead, fields, false, bytes, headEnd, headEnd, 0) < 0
+    sender.writeResponse(responseHead, fields, undefined, bytes, headEnd, headEnd, 0) < 0
   ) {
     up.reset();
     down.reset();

@@ -16,6 +16,7 @@ import {
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const get = (fields: string, version = "1.1"): string =>
   `GET / HTTP/${version}\r\nhost: a\r\n${fields}\r\n`;
+const KEEP_ALIVE = get("connection: keep-alive\r\n", "1.0");
 const CLOSING = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok";
 
 describe("RFC 9112 9.3: persistence", () => {
@@ -40,14 +41,45 @@ describe("RFC 9112 9.3: persistence", () => {
       }
     },
   );
+});
 
-  test("9.3 an HTTP/1.0 client's connection is closed, even with keep-alive", () => {
+describe("RFC 9112 C.2.2: keep-alive in HTTP/1.0", () => {
+  test("9.3, C.2.2 an HTTP/1.0 connection persists while its requests ask for keep-alive", () => {
+    for (const travel of TRAVELS) {
+      const hop = new Hop(respondEach(OK), { travel });
+      hop.send(KEEP_ALIVE);
+      hop.send(KEEP_ALIVE + get("", "1.0") + GET);
+      expect(hop.client.text).toBe(CLOSING.replace("close", "keep-alive").repeat(2) + CLOSING);
+      expect([hop.isOver, hop.wasCut]).toEqual([true, false]);
+    }
+  });
+
+  test("an HTTP/0.9 request does not inherit keep-alive", () => {
     const hop = new Hop(respondEach(OK));
-    hop.send(get("connection: keep-alive\r\n", "1.0"));
-    expect(hop.client.text).toBe(CLOSING);
+    hop.send(`${KEEP_ALIVE}GET /\r\n`);
+    expect(hop.client.text).toEndWith("\r\n\r\nokok");
     expect(hop.isOver).toBe(true);
   });
 
+  test("C.2.2 a local reply confirms keep-alive to an HTTP/1.0 client", () => {
+    const hop = new Hop(respondEach("not HTTP\r\n\r\n"));
+    hop.send(KEEP_ALIVE);
+    expect(hop.client.text).toStartWith("HTTP/1.1 502 ");
+    expect(hop.client.text).toContain("\r\nconnection: keep-alive\r\n");
+    expect(hop.isOver).toBe(false);
+  });
+
+  test("6.1 HTTP/1.0 with Transfer-Encoding is refused and closed, despite keep-alive", () => {
+    const hop = new Hop(respondEach(OK));
+    const fields = "connection: keep-alive\r\ntransfer-encoding: chunked\r\n";
+    hop.send(`${KEEP_ALIVE}${get(fields, "1.0")}0\r\n\r\n${GET}`);
+    expect(hop.client.text.match(/HTTP\/1\.1 \d+/g)).toEqual(["HTTP/1.1 200", "HTTP/1.1 400"]);
+    expect(hop.seen.split("GET ")).toHaveLength(2);
+    expect(hop.isOver).toBe(true);
+  });
+});
+
+describe("RFC 9112 9.3: persistence towards the app", () => {
   test.each([
     [
       "sends Connection: close (9.6)",

@@ -26,7 +26,13 @@ const ORIGINAL_BYTES_MAX = 4_096;
 const ORIGINAL_PATH = originalField("x-envoy-original-path");
 const ORIGINAL_HOST = originalField("x-envoy-original-host");
 const CRLF = bytesOf("\r\n");
-const CLOSE = bytesOf("connection: close\r\n");
+const CONNECTION_FIELDS = {
+  close: bytesOf("connection: close\r\n"),
+  "keep-alive": bytesOf("connection: keep-alive\r\n"),
+};
+
+/** The value of a response's Connection field (RFC 9112 9.3). */
+export type ConnectionOption = keyof typeof CONNECTION_FIELDS;
 
 function originalField(name: string): { readonly name: string; readonly prefix: Uint8Array } {
   return { name, prefix: bytesOf(`${name}: `) };
@@ -102,7 +108,7 @@ export class HeadSender {
   writeResponse(
     head: ResponseHead,
     plan: FieldPlan | undefined,
-    isLast: boolean,
+    option: ConnectionOption | undefined,
     bytes: Uint8Array,
     headEnd: number,
     stop: number,
@@ -113,9 +119,10 @@ export class HeadSender {
     if (plan !== undefined) {
       for (const name of plan.drops) head.drop(name);
       tail.append(plan.tail);
-      if (tail.isFull) return this.#writeLong(head, plan.tail, isLast, bytes, headEnd, stop);
     }
-    if (isLast) tail.append(CLOSE);
+    if (option !== undefined) tail.append(CONNECTION_FIELDS[option]);
+    if (plan !== undefined && tail.isFull)
+      return this.#writeLong(head, plan.tail, option, bytes, headEnd, stop);
     if (tail.isEmpty && head.droppedCount === 0 && head.minorVersion === 1) {
       this.bytes = bytes;
       this.start = head.start;
@@ -129,12 +136,12 @@ export class HeadSender {
   #writeLong(
     head: ResponseHead,
     fields: Uint8Array,
-    isLast: boolean,
+    option: ConnectionOption | undefined,
     bytes: Uint8Array,
     headEnd: number,
     stop: number,
   ): number {
-    const all = isLast ? concat([fields, CLOSE]) : fields;
+    const all = option === undefined ? fields : concat([fields, CONNECTION_FIELDS[option]]);
     if (!head.hasRoomFor(all.length)) return -1;
     return this.#write(head, { bytes: all, start: 0, end: all.length }, bytes, headEnd, stop, 0);
   }
