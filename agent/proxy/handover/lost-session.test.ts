@@ -163,6 +163,17 @@ test("a connection whose reset only its client's agent sees outlasts a following
   expect([app.text, client.closed]).toEqual(["in flight", undefined]);
 });
 
+test("a client's abort during an outage reaches the app when its session is replaced", () => {
+  const mesh = new MovingMesh();
+  const { client, app } = mesh.connect("mesh");
+  const endOutage = beginOutage(mesh);
+  client.stream?.reset();
+  mesh.pass(60_000);
+  endOutage();
+  mesh.pass(7_000);
+  expect([app.closed, mesh.called.lost]).toEqual([RESET, []]);
+});
+
 test("an app's connection ends 10 s after a reset, if the client's agent does not return", () => {
   const mesh = new MovingMesh();
   const { app } = mesh.connect("mesh");

@@ -56,7 +56,7 @@ const LINGERING_MAX = 16_384;
 /** The errors of a connection that the network, or a tool such as `ss -K`, may have reset. */
 const RESETS = ["ECONNRESET", "EPIPE", "ECONNABORTED"];
 
-/** A stream that has left its session after its `end`, which precedes `endOffset` in the output. */
+/** A stream that has left its session after its `end` or `reset`, which precedes `endOffset` in the output. */
 interface Lingering {
   readonly stream: MuxStream;
   readonly id: number;

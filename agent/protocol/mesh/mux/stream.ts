@@ -101,6 +101,7 @@ export class MuxStream implements Stream {
   /** The peer's base window at the last write. */
   #sendBaseBytes = WINDOW_BYTES;
   #isWriteBlocked = false;
+  #isReset = false;
   #owesPong = false;
   /** The error code to report once the buffered data has been delivered. */
   #pendingError: string | undefined;
@@ -267,11 +268,20 @@ export class MuxStream implements Stream {
   closeWith(kind: FrameKind | undefined): void {
     if (this.#state === "closed") return;
     if (kind !== undefined) this.sendFrame(kind);
+    if (kind === FRAME.reset) this.#retainReset();
     this.#state = "closed";
     this.receiver.close();
     if (kind === FRAME.reset && this.isAttached) this.#resumption?.onResetSent();
     this.#resumption?.onClosed();
     this.detach();
+  }
+
+  /** If the reset were lost with its session, the app would keep its locks until the peer's timeout. */
+  #retainReset(): void {
+    const session = this.#session;
+    if (session?.target === undefined || !this.isOpaque || !this.isResumable) return;
+    this.#isReset = this.isAttached && !this.isSuspended;
+    if (this.#isReset) session.linger(this);
   }
 
   // ---- for the receiver and the resumption
@@ -473,13 +483,14 @@ export class MuxStream implements Stream {
     return this.isResumable && this.resumption.onSessionEnd(end, unacked);
   }
 
-  /** Delivers the last bytes and the `end` of the former stream `id`, in a stream without an owner. */
+  /** Delivers the last bytes and `end` of the former stream `id`, or its reset, in a stream without an owner. */
   resendLast({ secret }: SessionEnd, id: number, unacked: Uint8Array): void {
     const link = this.resumption.describe(resumeIdOf(secret, id));
     const rest = new MuxStream(this.type, this.deps, IGNORE, true);
     rest.isClosing = true;
     rest.resumption.restore({ ...link, ownEnd: "due", lostSession: secret }, { unacked });
     rest.resumption.activate();
+    if (this.#isReset) rest.closeWith(undefined); // its redial goes on, and brings the reset
   }
 
   copyPeerOf({ mesh, peerAddress, peerPort }: MuxStream): void {
