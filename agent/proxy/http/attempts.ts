@@ -327,8 +327,8 @@ export class Attempts implements Waiter {
     const upstream = this.#upstream;
     if (upstream === undefined || !upstream.isConnected) return;
     if (!this.#sendBuffer.flush(upstream.stream)) return;
-    this.#exchange.resumeRequest();
-    this.passEnd();
+    this.#exchange.resumeRequest(); // may end the exchange
+    if (this.#upstream === upstream) this.passEnd();
   }
 
   connectFailed(code: string): void {

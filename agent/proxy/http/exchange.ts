@@ -3,6 +3,9 @@
 // arrives in pieces.
 //
 //   over -> delayed? -> trying (attempts.ts) -> responding -> over
+//
+// A 2xx response does not end an HTTP/1.1 request (RFC 9112 9.5). The exchange stays in `responding`
+// until the request is sent too, or either side closes.
 
 import { assert } from "../../base/assert.ts";
 import type { Stream } from "../../base/net/net.ts";
@@ -129,6 +132,11 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   details = "via_upstream";
   /** The decision id, if the request was denied. */
   decision: string | undefined;
+  /** True if the rest of the request is forwarded even after the response has ended. */
+  isFullDuplex = false;
+  /** True if the response has ended, and only the rest of the request remains. */
+  isUploading = false;
+  #awaitsContinue = false;
   #holdsRequest = false;
   #isUpstreamBlocked = false;
   #isFilterBlocked = false;
@@ -238,6 +246,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       this.timing ??= new RequestTiming(this.#context.deps.clock, this.startMs);
     this.response.begin(head);
     this.requestBody.begin(head);
+    this.#awaitsContinue = head.expectsContinue;
     this.grpc.begin(head, this.requestBody, takesWeb);
     // A gRPC stream may be idle for as long as its client likes.
     if (!this.requestBody.isDone && !this.grpc.isGrpc) {
@@ -352,6 +361,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       filter.onRequestBody(bytes, start, end);
       filter.flush();
     }
+    if (this.isUploading && this.isRequestSent) this.#onUploadSent();
   }
 
   #encodeBody(bytes: Uint8Array, start: number, end: number): void {
@@ -389,7 +399,24 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     if (this.#isFilterBlocked) return;
     this.pace.resume(this.#context.nowMs());
     this.arm(this.pace.dueMs);
-    this.connection.resumeRequest();
+    if (this.isUploading && this.isRequestSent) this.#onUploadSent();
+    else this.connection.resumeRequest();
+  }
+
+  /** A closed mesh stream would not resend its last bytes, so the peer's agent closes first. */
+  #onUploadSent(): void {
+    if (this.target?.dialHttp.is === "mesh") this.attempts.stream?.endWrite();
+    else this.endUpload();
+  }
+
+  /**
+   * Ends an exchange that `isUploading`. The upstream connection is not reused, because nothing
+   * shows that its server has read the body.
+   */
+  endUpload(): void {
+    if (!this.isRequestSent) this.response.keepsAlive = false;
+    this.attempts.drop(false, true);
+    this.complete();
   }
 
   /**
@@ -406,6 +433,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   forwardInterim(bytes: Uint8Array, headEnd: number): void {
     const head = this.#context.responseHead;
     if (head.status === 100) {
+      this.#awaitsContinue = false;
       this.pace.continued(this.#context.nowMs());
       this.arm(this.pace.dueMs);
     }
@@ -443,6 +471,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       this.entry.responseStartMs = this.#context.nowMs();
       if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
     }
+    if (!this.isRequestSent) this.#onEarlyResponse(head);
     const plan = this.#responseFields(head);
     const { web } = this.grpc;
     const sent =
@@ -466,6 +495,18 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     if (filter === undefined) return true;
     filter.flush();
     return this.filter === filter;
+  }
+
+  #onEarlyResponse(head: ResponseHead): void {
+    // Without a 100, the server may expect no body, and would read it as the next request.
+    if (head.status >= 300 || this.#awaitsContinue) return;
+    if (this.filter !== undefined || this.grpc.isGrpc || this.upgrade !== undefined) return;
+    if (this.response.isHttp10 && head.isChunked) return; // only a close ends this response
+    const dial = this.target?.dialHttp;
+    if (dial?.is === "plain" && dial.wireProtocol !== undefined) return;
+    if (this.connection.from.wireProtocol !== undefined) return;
+    this.isFullDuplex = true;
+    if (!head.keepAlive && !this.requestBody.isDone) this.response.keepsAlive = false;
   }
 
   /** See ResponseWriter.sendHead(). A filter counts the bytes when it sends them. */
@@ -530,7 +571,11 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     if (this.grpc.isGrpc && this.target !== undefined) this.#downstream?.recordMessages(this);
   }
 
-  responseDone(isReusable: boolean): void {
+  responseDone(isReusable: boolean, isOpen = false): void {
+    if (this.isFullDuplex && isOpen && !this.isRequestSent) {
+      this.isUploading = true;
+      return;
+    }
     const { web } = this.grpc;
     if (web?.isTranslated === true) this.#sendTranslated(web.takeEnd());
     this.attempts.drop(isReusable && this.isRequestSent, true);
@@ -543,6 +588,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   }
 
   onInvalidResponse(): void {
+    this.isFullDuplex = false;
     this.attempts.reportLoss();
     this.attempts.drop();
     if (this.state === "responding") this.cut(FAILURES.upstream_protocol_error);
@@ -798,6 +844,8 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   }
 
   #finish(): void {
+    this.isFullDuplex = false;
+    this.isUploading = false;
     this.state = "over";
     this.#totalDueMs = NEVER;
     this.#ignoreRest();

@@ -328,7 +328,10 @@ export class HttpConnection
     exchange.response.keepsAlive = false;
     // The response is complete and only waits to be flushed, so no error reply follows it.
     if (exchange.response.isComplete) this.#state = "responding";
-    else if (exchange.state === "over") this.refuse(parseFailure(scanned));
+    else if (exchange.isUploading) {
+      this.#state = "responding";
+      exchange.endUpload();
+    } else if (exchange.state === "over") this.refuse(parseFailure(scanned));
     else exchange.giveUp(parseFailure(scanned));
     return scanned;
   }
@@ -361,7 +364,8 @@ export class HttpConnection
 
   get closesAfterThis(): boolean {
     const most = this.context.config.requestsPerConnectionMax;
-    const isLast = this.#hasEnded || this.context.isDraining || this.#state === "body";
+    const dropsBody = this.#state === "body" && this.#exchange?.isFullDuplex !== true;
+    const isLast = this.#hasEnded || this.context.isDraining || dropsBody;
     return isLast || this.#isObsolete || (most > 0 && this.#requests >= most);
   }
 
@@ -560,7 +564,8 @@ export class HttpConnection
 
   protected override ended(): void {
     this.#hasEnded = true;
-    if (this.#needsBody)
+    if (this.#needsBody && this.#exchange?.isUploading === true) this.#exchange.endUpload();
+    else if (this.#needsBody)
       this.breakOff(); // the body will never be complete
     else if (this.#state === "head") this.#closeGracefully();
     else if (this.#state === "responding") this.#exchange?.attempts.passEnd();

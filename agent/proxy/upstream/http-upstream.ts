@@ -105,7 +105,12 @@ export interface UpstreamListener {
     isReusable: boolean,
   ): boolean;
   forwardBody(bytes: Uint8Array, start: number, end: number): void;
-  responseDone(isReusable: boolean): void;
+  /** `isOpen`: the server has not closed, and has sent nothing after the response. */
+  responseDone(isReusable: boolean, isOpen?: boolean): void;
+  /** True if the response has ended, and only the rest of the request remains. */
+  readonly isUploading?: boolean;
+  /** Called if the server closes or sends more while `isUploading`. */
+  endUpload?(): void;
   switchProtocols(upstream: HttpUpstream, bytes: Uint8Array, headEnd: number, end: number): void;
   onInvalidResponse(): void;
   giveUp(failure: Failure): void;
@@ -326,7 +331,8 @@ export class HttpUpstream extends ErrorBoundary {
       return;
     }
     if (this.#isInBody) {
-      this.#receiveBody(this.exchange, bytes, start, end);
+      if (this.exchange.isUploading === true) this.exchange.endUpload?.();
+      else this.#receiveBody(this.exchange, bytes, start, end);
       return;
     }
     const partial = this.#partialHead;
@@ -403,7 +409,7 @@ export class HttpUpstream extends ErrorBoundary {
     const isDone = this.#body.isDone;
     const isReusable = isDone && head.keepAlive && this.#endsAt(stop, end);
     if (!exchange.forwardResponse(bytes, headEnd, stop, limit, isReusable)) return;
-    if (isDone) this.#done(exchange, isReusable);
+    if (isDone) this.#done(exchange, isReusable, stop === end);
     else this.#keepAlive = head.keepAlive;
   }
 
@@ -416,13 +422,13 @@ export class HttpUpstream extends ErrorBoundary {
     const stop = scanned === NEED_MORE ? end : scanned;
     exchange.forwardBody(bytes, start, stop);
     if (this.exchange === exchange && this.#body.isDone) {
-      this.#done(exchange, this.#keepAlive && this.#endsAt(stop, end));
+      this.#done(exchange, this.#keepAlive && this.#endsAt(stop, end), stop === end);
     }
   }
 
-  #done(exchange: UpstreamListener, isReusable: boolean): void {
+  #done(exchange: UpstreamListener, isReusable: boolean, isOpen: boolean): void {
     exchange.grpc.ended(this.#body);
-    exchange.responseDone(isReusable);
+    exchange.responseDone(isReusable, isOpen);
   }
 
   /**
@@ -442,7 +448,8 @@ export class HttpUpstream extends ErrorBoundary {
     if (exchange === undefined) {
       this.cluster.forget(this);
       this.close();
-    } else if (this.#isInBody && this.#body.end()) exchange.responseDone(false);
+    } else if (exchange.isUploading === true) exchange.endUpload?.();
+    else if (this.#isInBody && this.#body.end()) exchange.responseDone(false);
     else if (this.#wasClosedBeforeRequest(true)) exchange.attempts.refused();
     else exchange.attempts.lost();
   }
@@ -464,6 +471,7 @@ export class HttpUpstream extends ErrorBoundary {
     this.#uncount();
     if (reason.is === "connect_failed") this.context.countConnectFailure(reason.code);
     if (exchange === undefined) this.cluster.forget(this);
+    else if (exchange.isUploading === true) exchange.endUpload?.();
     else if (reason.is === "connect_failed") exchange.attempts.connectFailed(reason.code);
     else if (reason.is === "ended" && this.#isInBody && this.#body.end()) {
       exchange.responseDone(false);

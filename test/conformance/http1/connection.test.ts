@@ -97,12 +97,16 @@ describe("RFC 9112 9.3: persistence towards the app", () => {
     },
   );
 
-  test("9.3 a response before the request body is read closes the connection, so the body is not parsed as a request", () => {
+  test("9.3 an error before the request body is read closes the connection, so the body is not parsed as a request", () => {
     for (const way of WAYS) {
-      const hop = new Hop((end) => (end.text.endsWith("\r\n\r\n") ? OK : undefined), { way });
+      const hop = new Hop(
+        (end) =>
+          end.text.endsWith("\r\n\r\n") ? OK.replace("200 OK", "403 Forbidden") : undefined,
+        { way },
+      );
       hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n");
       hop.send(GET);
-      expect(hop.client.text).toBe(CLOSING);
+      expect(hop.client.text).toBe(CLOSING.replace("200 OK", "403 Forbidden"));
       expect(hop.isOver).toBe(true);
       expect(hop.seen).not.toContain("GET");
       expect(hop.apps[0]?.closed !== undefined || hop.apps[0]?.hasEnded).toBe(true);
