@@ -167,7 +167,10 @@ export function appTarget(
   const dialled = isLinkLocal(requested) ? appAddress : requested;
   // An app may be declared to listen on loopback only, or on another address than the host's first,
   // which mesh names resolve to.
-  const isMoved = arrival.is === "mesh" && appAddress !== view.snapshot.host.addresses[0];
+  const isMoved =
+    arrival.is === "mesh" &&
+    appAddress !== view.snapshot.host.addresses[0] &&
+    !isOtherAddress(view, at.port, dialled);
   const isHidden = (isLoopback(appAddress) || isMoved) && !isLoopback(dialled);
   const [address, ...others] = isHidden ? hiddenAt(at.port, dialled) : [dialled];
   // A program that calls its own host by a mesh name would have had that address as its source
@@ -191,6 +194,20 @@ export function appTarget(
     fallbackAddresses: elsewhere,
   } as const;
   return isNeighbour ? { ...target, isNeighbour } : target;
+}
+
+/** True if mesh names lead to a different address of this host, so the client itself chose this one. */
+function isOtherAddress(
+  { tables, snapshot }: MeshView,
+  { appPort, protocol }: InboundPort,
+  address: string,
+): boolean {
+  const index =
+    protocol === "udp"
+      ? tables.udpEndpointAt(address, appPort)
+      : tables.endpointAt(address, appPort);
+  const named = snapshot.endpoints[index ?? -1]?.address;
+  return named !== undefined && named !== address && snapshot.host.addresses.includes(named);
 }
 
 /**

@@ -426,8 +426,9 @@ spec:
       gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
     );
     const client = world.dial(80);
-    client?.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nab");
+    client?.send("POST /?delay=50 HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nab");
     world.mesh.clock.pass(10);
+    expect(client?.text).toBe("");
     world.use(world.resources.filter(({ kind }) => kind !== "Gateway"));
     client?.send("cd");
     world.mesh.clock.pass(100);

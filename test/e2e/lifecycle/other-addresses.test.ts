@@ -5,7 +5,8 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
-import { BACKEND } from "../support/ports.ts";
+import { peerWorkload } from "../support/peer-servers.ts";
+import { BACKEND, UID } from "../support/ports.ts";
 
 const can = await canRun("a host's other addresses");
 const SECOND = "10.79.1.22";
@@ -56,6 +57,24 @@ describe.skipIf(!can)("a host's other addresses", () => {
         async () => (await callerSeen(address)) === "client",
         20_000,
       );
+  });
+
+  test("each lead to their own listener, if the app has none on the first address", async () => {
+    const program = `for (const address of ["${SECOND}", "${ROUTED}"])
+      require("node:http").createServer((_, response) => response.end(address)).listen(7300, address);`;
+    mesh.hosts.spawn("b", ["node", "-e", program], { uid: UID.chat, log: "sites" });
+    await mesh.apply(peerWorkload("sites", UID.chat, 7300, 7300, "TCP"));
+    const listenerAt = (host: string) =>
+      mesh.curl(`http://${host}:7300/`).then(
+        ({ body }) => body,
+        () => "none",
+      );
+    await eventually(
+      "the name reaches the app",
+      async () => (await listenerAt("sites")) !== "none",
+    );
+    const hosts = [SECOND, ROUTED, `[${ADDRESS6.b}]`];
+    expect(await Promise.all(hosts.map(listenerAt))).toEqual([SECOND, ROUTED, "none"]);
   });
 
   test("exclude a load balancer's address on lo, which keeps working", async () => {
