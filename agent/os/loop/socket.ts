@@ -104,9 +104,9 @@ export function setResetOnClose(loop: Loop, fd: number): void {
 
 /**
  * Conntrack drops an idle connection, and with it the redirect, after five days or the configured
- * timeout. Rare probes prevent that. A client on this host cannot vanish, so it needs no more.
+ * timeout. Rare probes prevent that. They fail if the client's address has left this host.
  */
-const LOCAL_CLIENT_KEEPALIVE = { idleSeconds: 300, intervalSeconds: 300, probes: 127 };
+const LOCAL_CLIENT_KEEPALIVE = { idleSeconds: 300, intervalSeconds: 300, probes: 2 };
 
 /** Enables TCP keepalive. Absent fields use the mesh-wide setting, and then the defaults. */
 export function setProbes(loop: Loop, fd: number, own?: KeepaliveTimes): void {
