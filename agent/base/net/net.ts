@@ -144,6 +144,11 @@ export interface Stream {
    */
   readonly isSettling?: boolean;
   /**
+   * For an HTTP/2 client: lets the current request continue after its response. No other request
+   * follows, so the owner must close the stream. That stops an unfinished request (RFC 9113 8.1).
+   */
+  enableFullDuplex?(): void;
+  /**
    * The stream ended only because its underlying connection did, together with all other streams.
    */
   readonly isSessionGone?: boolean;

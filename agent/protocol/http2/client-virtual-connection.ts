@@ -53,10 +53,10 @@ export class ClientVirtualConnection extends VirtualConnection {
 
   /**
    * True between requests, if the response has reached its Content-Length but its stream has not
-   * ended yet.
+   * ended yet, or if a reset is about to be reported.
    */
   get isSettling(): boolean {
-    return this.streamId !== 0;
+    return this.sending !== "head";
   }
 
   override opened(): void {

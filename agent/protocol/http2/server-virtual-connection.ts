@@ -1,6 +1,6 @@
 // A server-side virtual connection. It delivers a client's HTTP/2 requests as HTTP/1.1, and sends
 // the HTTP/1.1 responses written to it as frames.
-import type { StreamHandler } from "../../base/net/net.ts";
+import type { CloseReason, StreamHandler } from "../../base/net/net.ts";
 import type { ResponseHead } from "../http1/head.ts";
 import { REFUSED_UPGRADE } from "../http1/parse-error.ts";
 import { readResponseHead } from "../http1/read-response.ts";
@@ -21,6 +21,7 @@ export class ServerVirtualConnection extends VirtualConnection {
    * True if a request was not received completely, so the owner will close this virtual connection.
    */
   #isSpoiled = false;
+  #isFullDuplex = false;
   /**
    * The Sec-WebSocket-Accept that the 101 must have for the current stream to become a tunnel. The
    * client cannot check that itself.
@@ -141,10 +142,27 @@ export class ServerVirtualConnection extends VirtualConnection {
     this.input.onTunnelOpen();
   }
 
+  enableFullDuplex(): void {
+    this.#isFullDuplex = true;
+    this.#isSpoiled = true;
+  }
+
+  override endWrite(): void {
+    this.#isFullDuplex = false;
+    this.settle();
+    super.endWrite();
+  }
+
+  override died(reason: CloseReason): void {
+    // The client may disconnect after its stream has ended, while the owner still forwards the body.
+    const isFinished = this.streamId === 0 && this.sending === "head";
+    if (!this.#isFullDuplex || !isFinished) super.died(reason);
+  }
+
   protected override settle(): void {
     if (this.sending !== "done" || this.streamId === 0) return;
     if (this.receiving !== "done") {
-      if (this.tunnel === "open") return;
+      if (this.tunnel === "open" || this.#isFullDuplex) return;
       this.#isSpoiled = this.tunnel === "none";
       this.wire.resetStream(this.streamId, CODE.noError);
     }

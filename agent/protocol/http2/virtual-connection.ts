@@ -405,14 +405,11 @@ export abstract class VirtualConnection implements Stream {
     return undefined;
   }
 
+  /** A complete response is still delivered, so that the reset only stops the request (RFC 9113 8.1). */
   peerReset(code: number): void {
-    const { isServer } = this.wire;
-    // A server that has sent its whole response may stop the rest of the request (RFC 9113 8.1).
-    if (this.receiving === "done" && !isServer && this.tunnel === "none") this.sent();
-    else {
-      const isRefused = code === CODE.refusedStream && !isServer && this.receiving === "head";
-      this.died({ is: "failed", code: isRefused ? UNPROCESSED : "ECONNRESET" });
-    }
+    const isRefused =
+      code === CODE.refusedStream && !this.wire.isServer && this.receiving === "head";
+    this.died({ is: "failed", code: isRefused ? UNPROCESSED : "ECONNRESET" });
   }
 
   /** Called when the peer resets the stream or the connection is lost. */

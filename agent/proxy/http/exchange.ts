@@ -4,8 +4,8 @@
 //
 //   over -> delayed? -> trying (attempts.ts) -> responding -> over
 //
-// A 2xx response does not end an HTTP/1.1 request (RFC 9112 9.5). The exchange stays in `responding`
-// until the request is sent too, or either side closes.
+// A 2xx response does not end a request (RFC 9112 9.5, RFC 9113 8.1). The exchange stays in
+// `responding` until the request is sent too, or either side closes.
 
 import { assert } from "../../base/assert.ts";
 import type { Stream } from "../../base/net/net.ts";
@@ -143,7 +143,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   /** The concurrency permit, held while the app works on the request. */
   readonly #permit = new Permit();
   readonly #counted = new CountedRequest();
-  /** Deadline for a head that arrives in pieces. */
+  /** Deadline for a head that arrives in pieces, or for the end of a discarded body. */
   #headDueMs = NEVER;
   /** First the end of the fault delay, then the route's timeout. */
   #totalDueMs = NEVER;
@@ -208,6 +208,12 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   awaitHead(nowMs: number, defaultTimeoutMs = OUTAGE_MAX_MS): void {
     if (this.#headDueMs !== NEVER) return;
     this.#headDueMs = nowMs + (this.#context.config.headerTimeoutMs || defaultTimeoutMs);
+    this.arm(this.#headDueMs);
+  }
+
+  /** Limits the wait for the rest of a body that is discarded. */
+  awaitBodyEnd(): void {
+    this.#headDueMs = this.#context.nowMs() + this.#context.config.lingerMs;
     this.arm(this.#headDueMs);
   }
 
@@ -403,20 +409,18 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     else this.connection.resumeRequest();
   }
 
-  /** A closed mesh stream would not resend its last bytes, so the peer's agent closes first. */
   #onUploadSent(): void {
-    if (this.target?.dialHttp.is === "mesh") this.attempts.stream?.endWrite();
-    else this.endUpload();
+    const dial = this.target?.dialHttp;
+    // A closed mesh stream would not resend its last bytes, so the peer's agent closes first.
+    if (dial?.is === "mesh") this.attempts.stream?.endWrite();
+    // Nothing shows that an HTTP/1.1 server has read the body, so its connection is not reused.
+    else this.endUpload(dial?.is === "plain" && dial.wireProtocol === "http2");
   }
 
-  /**
-   * Ends an exchange that `isUploading`. The upstream connection is not reused, because nothing
-   * shows that its server has read the body.
-   */
-  endUpload(): void {
-    if (!this.isRequestSent) this.response.keepsAlive = false;
-    this.attempts.drop(false, true);
-    this.complete();
+  /** Ends an exchange that `isUploading`. */
+  endUpload(isReusable = false): void {
+    this.isUploading = false;
+    this.responseDone(isReusable);
   }
 
   /**
@@ -500,13 +504,16 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   #onEarlyResponse(head: ResponseHead): void {
     // Without a 100, the server may expect no body, and would read it as the next request.
     if (head.status >= 300 || this.#awaitsContinue) return;
-    if (this.filter !== undefined || this.grpc.isGrpc || this.upgrade !== undefined) return;
-    if (this.response.isHttp10 && head.isChunked) return; // only a close ends this response
-    const dial = this.target?.dialHttp;
-    if (dial?.is === "plain" && dial.wireProtocol !== undefined) return;
-    if (this.connection.from.wireProtocol !== undefined) return;
+    // A gRPC status ends the call in both directions.
+    if (this.grpc.isGrpc || this.upgrade !== undefined) return;
+    // For this client, only a close ends a chunked response. A filter can make any response chunked.
+    if (this.response.isHttp10 && (head.isChunked || this.filter !== undefined)) return;
     this.isFullDuplex = true;
-    if (!head.keepAlive && !this.requestBody.isDone) this.response.keepsAlive = false;
+    const { from } = this.connection;
+    from.enableFullDuplex?.();
+    // These streams are pooled, and an unrelated request must not wait behind this upload.
+    if (from.mesh !== undefined || from.wireProtocol !== undefined)
+      this.response.keepsAlive = false;
   }
 
   /** See ResponseWriter.sendHead(). A filter counts the bytes when it sends them. */
@@ -668,7 +675,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     const isFree = !isWaiting && !this.#isUpstreamBlocked;
     this.#isFilterBlocked = isWaiting;
     this.#pace(isFree);
-    if (wasWaiting && isFree) this.resumeRequest();
+    if ((wasWaiting || this.isUploading) && isFree) this.resumeRequest();
   }
 
   interrupt(reply: LocalReply): void {

@@ -311,6 +311,7 @@ export class HttpConnection
     if (exchange.requestBody.isDone) this.#state = "responding";
     exchange.pace.onBytes(stop - start, this.#activeMs);
     if (exchange.state !== "over") exchange.sendBody(bytes, start, stop);
+    else if (exchange.requestBody.isDone && exchange.response.isComplete) this.responseDone();
     return stop;
   }
 
@@ -400,6 +401,13 @@ export class HttpConnection
   }
 
   #next(keepsAlive: boolean): void {
+    // The app has stopped the upload, but the response has announced no close. The client's next
+    // request may be in transit, so the rest of the body is discarded if it ends soon.
+    if (keepsAlive && this.#state === "body" && !this.#hasEnded) {
+      this.#exchange?.awaitBodyEnd();
+      this.#resume();
+      return;
+    }
     // A pipelined request is dropped if we announced close. It is still served after the client's
     // half-close.
     const hasMore = keepsAlive && this.#buffered !== undefined && this.#state !== "body";
@@ -523,7 +531,8 @@ export class HttpConnection
       this.#buffered = undefined;
       exchange.reset(nowMs);
       this.refuse(FAILURES.header_timeout);
-    } else if (exchange.dueMs <= nowMs) exchange.runDue(nowMs);
+    } else if (exchange.response.isSent) this.#closeGracefully();
+    else if (exchange.dueMs <= nowMs) exchange.runDue(nowMs);
     else if (exchange.response.isComplete) this.cut();
     else exchange.giveUp(FAILURES.stream_idle);
   }
@@ -565,6 +574,7 @@ export class HttpConnection
   protected override ended(): void {
     this.#hasEnded = true;
     if (this.#needsBody && this.#exchange?.isUploading === true) this.#exchange.endUpload();
+    else if (this.#needsBody && this.#exchange?.response.isSent === true) this.#closeGracefully();
     else if (this.#needsBody)
       this.breakOff(); // the body will never be complete
     else if (this.#state === "head") this.#closeGracefully();

@@ -43,6 +43,11 @@ export class ResponseWriter {
     return this.#sendBuffer.unsentBytes;
   }
 
+  /** True once the client's stream has accepted the whole response. */
+  get isSent(): boolean {
+    return this.isComplete && this.unsentBytes === 0;
+  }
+
   /** Sets the defaults, which also apply to a request whose head cannot be parsed. */
   reset(): void {
     this.keepsAlive = true;

@@ -143,6 +143,37 @@ test("200 concurrent requests with bodies and trailers reach an HTTP/1.1 and an 
   }
 });
 
+/** Answers an upload at once, and reads it slowly or stops it. A GET returns the bytes that it read. */
+const EARLY_APP = `let total;
+require("http2").createServer().on("stream", async (s, head) => {
+  s.respond({ ":status": 202 });
+  if (head[":method"] === "GET") return s.end(String(await total));
+  let bytes = 0;
+  total = new Promise((done) => s.on("close", () => done(bytes)));
+  // Node sends RST_STREAM(NO_ERROR) if nothing reads the body.
+  if (head[":path"] === "/read")
+    s.on("data", (d) => { bytes += d.length; s.pause(); setTimeout(() => s.resume(), 1); });
+  s.end("ok");
+}).listen(0, "127.0.0.1", function () { console.log(this.address().port); });`;
+
+/** Uploads after the response has ended, and disconnects. Prints the reset code and the app's count. */
+const EARLY_CLIENT = `const [, port, path] = process.argv;
+const connect = () => require("http2").connect("http://127.0.0.1:" + port);
+const first = connect(), s = first.request({ ":method": "POST", ":path": path });
+s.resume().on("end", () => path === "/read" && s.end(Buffer.alloc(4e6)));
+s.on("close", () => first.close(() => {
+  const second = connect();
+  second.request().on("data", (d) => { console.log(s.rstCode + " " + d); second.close(); });
+}));`;
+
+test("an upload after a 202 continues or stops as without the mesh", async () => {
+  const direct = await start(...node(EARLY_APP));
+  for (const to of [direct, await start(process.execPath, [PAIR, direct, "http2"])]) {
+    expect(await output(...node(EARLY_CLIENT, to, "/read"))).toBe("0 4000000\n");
+    expect(await output(...node(EARLY_CLIENT, to, "/stop"))).toBe("0 0\n");
+  }
+});
+
 const curlTest = test.skipIf(isSkipped("curl as a client", needsProgram("curl")));
 
 curlTest(

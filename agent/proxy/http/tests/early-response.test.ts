@@ -73,11 +73,40 @@ test.each(["closes", "resets", "responds again"])("the body is dropped if the ap
   if (action === "closes") server.end();
   else if (action === "resets") server.stream?.reset();
   else server.send(ok());
-  settle(mesh, 100);
+  settle(mesh, 1_500); // longer than lingerMs
   expect(client.hasEnded).toBe(true);
   send(GET);
   expect(client.text).toBe(status(202));
   expect(apps.map(({ text }) => text)).toEqual([""]);
+});
+
+test("the next request is served if the body ends soon after the app has closed", () => {
+  const { mesh, apps, client, server, send } = start();
+  server.end();
+  settle(mesh, 100);
+  send(GET + GET); // the first is the body
+  settle(mesh, 5_000);
+  expect(client.text).toBe(status(202) + ok());
+  expect([apps.length, server.text, client.hasEnded]).toEqual([2, "", false]);
+});
+
+test("another client does not wait behind an upload that only the app's agent still holds", () => {
+  const mesh = new MeshFixture({ network: { windowBytes: 4_096 } });
+  const apps = app(mesh, (end, nth) => (nth > 0 ? ok() : void end.stream?.pause()));
+  const body = "~".repeat(30_000);
+  dial(mesh).send(`POST / HTTP/1.1\r\nhost: a\r\ncontent-length: ${body.length}\r\n\r\n${body}`);
+  settle(mesh, 500);
+  apps[0]?.send(status(202));
+  settle(mesh, 100);
+  const other = dial(mesh);
+  other.send(GET);
+  settle(mesh, 5_000);
+  expect(other.text).toBe(ok());
+  for (let i = 0; i < 100; i++) {
+    apps[0]?.stream?.resume();
+    settle(mesh, 10);
+  }
+  expect(apps[0]?.text.endsWith(body)).toBe(true);
 });
 
 test("the app sees a client's close in the middle of the body", () => {

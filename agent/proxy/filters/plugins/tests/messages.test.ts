@@ -185,3 +185,29 @@ test("a script sees a failed call if its service is gone, and can deny the reque
   const { hop } = await hopWith("outbound", [script], respondEach(OK));
   expect([hop.send(GET).statuses, hop.seen]).toEqual([[503], ""]);
 });
+
+describe.each([...WAYS, "mesh" as const])("a body after an early 2xx response, %s", (way) => {
+  const eachChunk = (code: string) => `for chunk in handle:bodyChunks() do ${code} end`;
+  const UPPER = "chunk:setBytes(chunk:getBytes(0, chunk:length()):upper())";
+  const onHead: Responder = (end) => (end.text.endsWith("\r\n\r\n") ? OK : undefined);
+
+  test("passes the plug-in, and the next request follows", async () => {
+    const { hop } = await hopWith(way, [eachChunk(UPPER), MARK], onHead);
+    hop.send(post(6));
+    expect(hop.client.take()).toEndWith("x-mark: 1\r\n\r\nok");
+    hop.send("abc");
+    hop.send(`def${GET}`);
+    expect(hop.apps[0]?.text).toEndWith("\r\n\r\nABCDEF");
+    expect(hop.client.take()).toEndWith("x-mark: 1\r\n\r\nok");
+    hop.expectNothingLeft();
+  });
+
+  test("does not reach the app if the plug-in fails", async () => {
+    const { hop } = await hopWith(way, [eachChunk("while true do end")], onHead);
+    hop.send(post(6));
+    hop.send("abc");
+    expect(hop.seen).toEndWith("\r\n\r\n");
+    expect(hop.apps[0]?.closed).toEqual({ is: "failed", code: "ECONNRESET" });
+    hop.expectNothingLeft();
+  });
+});

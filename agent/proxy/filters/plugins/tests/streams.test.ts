@@ -36,6 +36,8 @@ class Scenario implements PluginRuntime {
   readonly #isHostile: boolean;
   streams = 0;
   loaded = 0;
+  /** True if the app answers the first bytes of a connection, and nothing else. */
+  respondsEarly = false;
 
   constructor(seed: number, isHostile: boolean) {
     this.random = new SeededRandom(seed);
@@ -44,7 +46,7 @@ class Scenario implements PluginRuntime {
     const answered = new Map<number, number>();
     this.hop = new Hop(
       (end, nth) => {
-        const requests = messagesIn(end.text);
+        const requests = this.respondsEarly ? [{ body: "ok" }] : messagesIn(end.text);
         const fresh = requests.slice(answered.get(nth) ?? 0);
         answered.set(nth, requests.length);
         return fresh.map(({ body }) => this.framed("HTTP/1.1 200 OK", body)).join("") || undefined;
@@ -192,6 +194,29 @@ test("plug-ins that misbehave leave no request hanging, and break no framing", (
       expect(start).toBe("POST /");
   });
 });
+
+test.each([false, true])(
+  "a body after a 2xx response passes each plug-in (hostile: %p)",
+  (isHostile) => {
+    forEachSeed(isHostile, (scenario) => {
+      const { hop, count } = scenario;
+      scenario.respondsEarly = true;
+      const request = scenario.framed("POST / HTTP/1.1\r\nhost: server", "<a>".repeat(90));
+      for (const piece of request.match(/.{1,80}/gs) ?? []) {
+        hop.client.send(piece);
+        hop.pass(scenario.pick([1, 300]));
+      }
+      hop.client.end();
+      scenario.settle();
+      expect(hop.isOver).toBe(true);
+      if (isHostile) return;
+      expect(messagesIn(hop.seen + hop.client.text).map(({ body }) => body)).toEqual([
+        `<${".".repeat(count)}a>`.repeat(90),
+        "ok",
+      ]);
+    });
+  },
+);
 
 test("a client that leaves at any point frees its plug-in streams and buffers", () => {
   forEachSeed(false, (scenario) => {
