@@ -90,24 +90,27 @@ test("the next request is served if the body ends soon after the app has closed"
   expect([apps.length, server.text, client.hasEnded]).toEqual([2, "", false]);
 });
 
-test("another client does not wait behind an upload that only the app's agent still holds", () => {
-  const mesh = new MeshFixture({ network: { windowBytes: 4_096 } });
-  const apps = app(mesh, (end, nth) => (nth > 0 ? ok() : void end.stream?.pause()));
-  const body = "~".repeat(30_000);
-  dial(mesh).send(`POST / HTTP/1.1\r\nhost: a\r\ncontent-length: ${body.length}\r\n\r\n${body}`);
-  settle(mesh, 500);
-  apps[0]?.send(status(202));
-  settle(mesh, 100);
-  const other = dial(mesh);
-  other.send(GET);
-  settle(mesh, 5_000);
-  expect(other.text).toBe(ok());
-  for (let i = 0; i < 100; i++) {
-    apps[0]?.stream?.resume();
-    settle(mesh, 10);
-  }
-  expect(apps[0]?.text.endsWith(body)).toBe(true);
-});
+test.each([false, true])(
+  "no other client waits behind an upload (multiplexed: %p)",
+  (sharesConnections) => {
+    const mesh = new MeshFixture({ sharesConnections, network: { windowBytes: 4_096 } });
+    const apps = app(mesh, (end, nth) => (nth > 0 ? ok() : void end.stream?.pause()));
+    const body = "~".repeat(sharesConnections ? 60_000 : 10_000);
+    dial(mesh).send(`POST / HTTP/1.1\r\nhost: a\r\ncontent-length: ${body.length}\r\n\r\n${body}`);
+    settle(mesh, 500);
+    apps[0]?.send(status(202));
+    settle(mesh, 100);
+    const other = dial(mesh);
+    other.send(GET);
+    settle(mesh, 5_000);
+    expect(other.text).toBe(ok());
+    for (let i = 0; i < 100; i++) {
+      apps[0]?.stream?.resume();
+      settle(mesh, 10);
+    }
+    expect(apps[0]?.text.endsWith(body)).toBe(true);
+  },
+);
 
 test("the app sees a client's close in the middle of the body", () => {
   const { mesh, client, server } = start();
