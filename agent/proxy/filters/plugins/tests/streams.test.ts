@@ -210,7 +210,7 @@ test.each([false, true])(
       scenario.settle();
       expect(hop.isOver).toBe(true);
       if (isHostile) return;
-      expect(messagesIn(hop.seen + hop.client.text).map(({ body }) => body)).toEqual([
+      expect([hop.seen, hop.client.text].flatMap(messagesIn).map(({ body }) => body)).toEqual([
         `<${".".repeat(count)}a>`.repeat(90),
         "ok",
       ]);
