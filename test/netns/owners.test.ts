@@ -25,7 +25,8 @@ const LATE_UID = 54_311;
 
 function workload(name: string, selector: ProcessSelector, outboundPort: number): LocalWorkload {
   const ports = [{ appAddress: HOST.ip, appPort: APP_PORT + outboundPort - 15_101 }];
-  return { name, namespace: "default", selector, outboundPort, ports } as never;
+  const authorization = { deny: [], allow: [] };
+  return { name, namespace: "default", selector, outboundPort, ports, authorization } as never;
 }
 const snapshot: Snapshot = {
   epoch: 1,

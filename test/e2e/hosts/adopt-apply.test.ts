@@ -102,7 +102,9 @@ async function expectUndone(): Promise<void> {
 /** Runs a step, sabotages it, and expects it to be undone. Returns the command's stderr. */
 async function sabotaged(sabotage: () => unknown, repair: () => unknown): Promise<string> {
   const adopting = adoptShop("--watch", "8s");
-  await untilPending();
+  await untilPending().catch(async (cause) => {
+    throw new Error(JSON.stringify(await adopting), { cause });
+  });
   await sabotage();
   const { code, stderr } = await adopting;
   await repair();
