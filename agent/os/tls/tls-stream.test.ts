@@ -40,7 +40,7 @@ test("a paused TLS stream counts its chunks as backlog, and delivers them in par
     ...IGNORE,
     onData(paused, bytes, start, end) {
       paused.pause();
-      if (parts.push(bytes.slice(start, end)) < 30) queueMicrotask(() => paused.resume());
+      if (parts.push(bytes.slice(start, end)) < 30) loop.again({ onReady: () => paused.resume() });
       else stalled.resolve();
     },
   });

@@ -9,15 +9,19 @@ import { Harness, NO_CPU_LIMITS, prepared } from "./harness.ts";
 export async function sandboxRuntime(
   timers: PluginDeps["timers"],
   modules: readonly Uint8Array[] = [],
+  callbackCpuMs = NO_CPU_LIMITS.callbackCpuMs,
 ): Promise<SandboxRuntime> {
   const lua = await prepareLua(systemTimers());
   const entries = modules.map(
     async (bytes) => [Bun.SHA256.hash(bytes, "hex"), await prepared(bytes)] as const,
   );
   const byHash = new Map(await Promise.all(entries));
-  return new SandboxRuntime(NO_CPU_LIMITS, {
-    ...new Harness().deps,
-    timers,
-    moduleOf: (code) => (code.is === "lua" ? lua : byHash.get(code.sha256)),
-  });
+  return new SandboxRuntime(
+    { ...NO_CPU_LIMITS, callbackCpuMs },
+    {
+      ...new Harness().deps,
+      timers,
+      moduleOf: (code) => (code.is === "lua" ? lua : byHash.get(code.sha256)),
+    },
+  );
 }

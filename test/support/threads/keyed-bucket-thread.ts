@@ -6,6 +6,8 @@ import { rateOf } from "../../../agent/resilience/token-bucket.ts";
 declare function postMessage(granted: number): void;
 declare const self: { onmessage: ((event: { data: Params }) => void) | null };
 
+const SPINS_MAX = 20_000;
+
 interface Params {
   readonly memory: SharedArrayBuffer;
   readonly seed: readonly [number, number];
@@ -23,7 +25,13 @@ self.onmessage = ({ data: { memory, seed, arrivals, threads, keys, burst } }) =>
   let granted = 0;
   for (let key = 0; key < keys; key++) {
     Atomics.add(arrived, 0, 1);
-    while (Atomics.load(arrived, 0) < threads * (key + 1)); // Spins until all threads have arrived.
+    Atomics.notify(arrived, 0);
+    // Spinning makes the threads start together. A thread sleeps only if the other one has no core.
+    for (let spins = 0; ; spins++) {
+      const count = Atomics.load(arrived, 0);
+      if (count >= threads * (key + 1)) break;
+      if (spins > SPINS_MAX) Atomics.wait(arrived, 0, count);
+    }
     for (let i = 0; i < 2; i++) {
       const at = buckets.find(`key ${key}`, 1_000);
       if (at === undefined || buckets.take(at, rate, 1_000) === 0) granted++;

@@ -29,13 +29,14 @@ async function hopWith(
   way: Way,
   [onRequest = "", onResponse = ""]: string[],
   respond?: Responder,
-  changes: Partial<PluginConfig> = {},
+  { callbackCpuMs, ...changes }: Partial<PluginConfig> & { callbackCpuMs?: number } = {},
 ) {
   const hop = new Hop(respond, { way, accessLog: "on" });
   const source = `function envoy_on_request(handle) ${onRequest} end
     function envoy_on_response(handle) ${onResponse} end`;
   const plugins = [pluginConfig("script", { code: { is: "lua", source }, ...changes })];
-  return { hop, host: withPlugins(hop, way, await sandboxRuntime(hop.mesh.clock), { plugins }) };
+  const runtime = await sandboxRuntime(hop.mesh.clock, [], callbackCpuMs);
+  return { hop, host: withPlugins(hop, way, runtime, { plugins }) };
 }
 
 describe.each([...WAYS])("a plug-in on a listener of type %s", (way) => {
@@ -203,7 +204,9 @@ describe.each([...WAYS, "mesh" as const])("a body after an early 2xx response, %
   });
 
   test("does not reach the app if the plug-in fails", async () => {
-    const { hop } = await hopWith(way, [eachChunk("while true do end")], onHead);
+    const { hop } = await hopWith(way, [eachChunk("while true do end")], onHead, {
+      callbackCpuMs: 250,
+    });
     hop.send(post(6));
     hop.send("abc");
     expect(hop.seen).toEndWith("\r\n\r\n");
