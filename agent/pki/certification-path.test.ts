@@ -1,5 +1,5 @@
 // Tests paths under a company's CA. test/differential compares more of them with the TLS libraries.
-import { afterAll, expect, test } from "bun:test";
+import { afterAll, expect, test as anyTest } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -8,10 +8,12 @@ import {
   type ChainCase,
   createCas,
 } from "../../test/support/security/company-chains.ts";
+import { lacksOpenssl } from "../../test/support/security/openssl-ca.ts";
 import { verifyChain } from "./verify-chain.ts";
 import { createCsr, createIntermediate, issueCertificate, readCsr } from "./x509.ts";
 
 const trustDomain = "mesh.corp.test";
+const test = anyTest.skipIf(lacksOpenssl());
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-paths-"));
 afterAll(() => rmSync(directory, { recursive: true }));
 

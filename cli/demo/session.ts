@@ -7,15 +7,12 @@ import { findConsul, NO_CONSUL } from "./lab/consul.ts";
 import { Demo, type MakeDemo } from "./lab/demo.ts";
 import { findDeno } from "./lab/deno.ts";
 import { Progress } from "./lab/progress.ts";
-import {
-  addSystemPaths,
-  missingRequirements,
-  missingRootlessRequirements,
-} from "./lab/requirements.ts";
+import { missingRequirements, missingRootlessRequirements } from "./lab/requirements.ts";
 import { ROOTLESS_NOTICE } from "./lab/rootless.ts";
 import { runningDemo } from "./lab/run-directory.ts";
 import { RUN_DIRECTORY } from "./parts/layout.ts";
 import { IS_ROOTLESS } from "./parts/privileges.ts";
+import { addSystemPaths } from "./parts/system-programs.ts";
 
 export interface SessionOptions {
   readonly isCheck: boolean;

@@ -1,6 +1,6 @@
 // Another CA under the mesh's root claims the mesh's system identities. It even runs a real config
 // server with the same trust domain, at the address of ours.
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test as anyTest } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { renameSync } from "node:fs";
 import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
@@ -10,7 +10,7 @@ import { isEndorsed, rootOf } from "../../agent/io/trust-anchor.ts";
 import { findSuccessor } from "../../agent/pki/root-succession.ts";
 import { verifySigned } from "../../agent/pki/server-signature.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
-import { opensslCa } from "../../test/support/security/openssl-ca.ts";
+import { lacksOpenssl, opensslCa } from "../../test/support/security/openssl-ca.ts";
 import { issueBy, readCa } from "../../test/support/security/other-issuer.ts";
 import { RotatingMesh } from "../../test/support/server/rotating-mesh.ts";
 import { CaFiles } from "../ca/ca-files.ts";
@@ -18,9 +18,10 @@ import { Issuer } from "../ca/issuer.ts";
 
 const trustDomain = "mesh.local";
 const [SERVER, HOST] = [serverIdentity(trustDomain), hostIdentity(trustDomain, "vm1")];
+const test = anyTest.skipIf(lacksOpenssl());
 const [mesh, other] = [new RotatingMesh(), new RotatingMesh()];
-const root = opensslCa(mesh.directory, undefined);
-const sibling = opensslCa(mesh.directory, root);
+let root: string;
+let sibling: string;
 let hostSerial: string;
 
 const trust = () => ({ trustDomain, roots: mesh.registry.trustBundle });
@@ -35,6 +36,8 @@ async function post(path: string, body: object, own?: OwnCertificate): Promise<s
 }
 
 beforeAll(async () => {
+  root = opensslCa(mesh.directory, undefined);
+  sibling = opensslCa(mesh.directory, root);
   await mesh.ca("import", opensslCa(mesh.directory, root));
   await other.ca("import", sibling);
   await mesh.start();

@@ -3,7 +3,7 @@ import { resolve } from "node:path";
 import { Command, InvalidArgumentError, Option } from "commander";
 import { addDemoOptions, type DemoOptions } from "../../cli/demo/command.ts";
 import { runSession } from "../../cli/demo/session.ts";
-import { needsConsul, runChecks, STEP_NUMBERS } from "./checks/run-checks.ts";
+import { runChecks, STEP_NUMBERS } from "./checks/run-checks.ts";
 
 interface CheckArgs extends DemoOptions {
   readonly part?: readonly number[];
@@ -53,7 +53,7 @@ process.exit(
   await runSession({
     meshctl: [resolve(import.meta.dir, "../../dist/meshctl")],
     isCheck: true,
-    needsConsul: registry === "consul" || needsConsul(parts),
+    needsConsul: registry === "consul",
     registry,
     runtime,
     keepsFailed: args.keep ?? false,

@@ -5,6 +5,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { TLSSocket } from "node:tls";
+import { lacksOpenssl } from "../../../test/support/security/openssl-ca.ts";
 import { createCas } from "../../../test/support/security/company-chains.ts";
 import { testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
 import { chainsToRoot, verdictOf } from "./tls-verdict.ts";
@@ -26,21 +27,24 @@ test("a certificate verifies only against its own root, and only until it expire
   ).toEqual([false, false, false, false]);
 });
 
-test("a chain verifies only if its CAs allow clients and have no name constraints", () => {
-  const directory = mkdtempSync(join(tmpdir(), "ironmesh-verdict-"));
-  const verifies = (extensions: Record<string, string>): boolean => {
-    const cas = createCas(directory, [{}, { extensions }, {}]);
-    const [root = "", issuer, leaf] = cas.map((ca) => ca.certificatePem);
-    return chainsToRoot(read(leaf), root, [read(issuer)]);
-  };
-  const verdicts = [
-    verifies({ extendedKeyUsage: "clientAuth" }),
-    verifies({ extendedKeyUsage: "serverAuth" }),
-    verifies({ nameConstraints: "permitted;DNS:corp.test" }),
-  ];
-  rmSync(directory, { recursive: true });
-  expect(verdicts).toEqual([true, false, false]);
-});
+test.skipIf(lacksOpenssl())(
+  "a chain verifies only if its CAs allow clients and have no name constraints",
+  () => {
+    const directory = mkdtempSync(join(tmpdir(), "ironmesh-verdict-"));
+    const verifies = (extensions: Record<string, string>): boolean => {
+      const cas = createCas(directory, [{}, { extensions }, {}]);
+      const [root = "", issuer, leaf] = cas.map((ca) => ca.certificatePem);
+      return chainsToRoot(read(leaf), root, [read(issuer)]);
+    };
+    const verdicts = [
+      verifies({ extendedKeyUsage: "clientAuth" }),
+      verifies({ extendedKeyUsage: "serverAuth" }),
+      verifies({ nameConstraints: "permitted;DNS:corp.test" }),
+    ];
+    rmSync(directory, { recursive: true });
+    expect(verdicts).toEqual([true, false, false]);
+  },
+);
 
 test("a resumed client is verified by its certificate, even if the runtime reports it as authorized", async () => {
   const root = await testCa();

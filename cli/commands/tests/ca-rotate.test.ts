@@ -17,7 +17,7 @@ import { createCsr, issueCertificate, readCsr } from "../../../agent/pki/x509.ts
 import { CaFiles } from "../../../registry/ca/ca-files.ts";
 import { stateFilesIn } from "../../../test/support/base/state-files.ts";
 import { eventually } from "../../../test/support/hosts/hosts.ts";
-import { opensslCa } from "../../../test/support/security/openssl-ca.ts";
+import { lacksOpenssl, opensslCa } from "../../../test/support/security/openssl-ca.ts";
 import { apiRequest, TestAgent } from "../../../test/support/server/config-server-client.ts";
 import { RotatingMesh } from "../../../test/support/server/rotating-mesh.ts";
 import { localAccess } from "../../client/contexts.ts";
@@ -239,29 +239,32 @@ test("a paused rotation waits for --resume, and an admin's token cannot steer it
   expect(mesh.registry.trustBundle.map(rootOf)).toEqual([root]);
 });
 
-test("an offline root key stays offline, and a signed CSR becomes the new CA", async () => {
-  const [old, next] = [`${mesh.directory}/old.pem`, `${mesh.directory}/next.pem`];
-  await rotate();
-  await untilStored();
-  await mesh.ca("move-root-key", old);
-  expect((await rotate()).err).toContain("--root-key-out");
-  expect((await rotate("--root-key-out", old)).err).toContain("choose a new file");
-  expect(await rotate("--root-key-out", next)).toMatchObject(OK);
-  await untilStored();
-  expect(mesh.read("server/ca/root-private.pem")).not.toContain("PRIVATE");
-  expect((await mesh.run("audit")).out).toContain("remove the root key from the store");
-  expect(await mesh.ca("renew", "--root-key", next)).toMatchObject(OK);
+test.skipIf(lacksOpenssl())(
+  "an offline root key stays offline, and a signed CSR becomes the new CA",
+  async () => {
+    const [old, next] = [`${mesh.directory}/old.pem`, `${mesh.directory}/next.pem`];
+    await rotate();
+    await untilStored();
+    await mesh.ca("move-root-key", old);
+    expect((await rotate()).err).toContain("--root-key-out");
+    expect((await rotate("--root-key-out", old)).err).toContain("choose a new file");
+    expect(await rotate("--root-key-out", next)).toMatchObject(OK);
+    await untilStored();
+    expect(mesh.read("server/ca/root-private.pem")).not.toContain("PRIVATE");
+    expect((await mesh.run("audit")).out).toContain("remove the root key from the store");
+    expect(await mesh.ca("renew", "--root-key", next)).toMatchObject(OK);
 
-  const root = opensslCa(mesh.directory);
-  const cacerts = opensslCa(mesh.directory, root, { csr: (await mesh.ca("csr")).out });
-  expect((await rotate("--cacerts", root)).err).toContain("self-signed");
-  expect(await rotate("--cacerts", cacerts)).toMatchObject(OK);
-  await untilStored();
-  expect((await mesh.ca("import", cacerts)).out).toStartWith("unchanged"); // as Ansible runs it
-  expect((await rotate("--cacerts", opensslCa(mesh.directory, root))).err).toContain(
-    "give a new root",
-  );
-});
+    const root = opensslCa(mesh.directory);
+    const cacerts = opensslCa(mesh.directory, root, { csr: (await mesh.ca("csr")).out });
+    expect((await rotate("--cacerts", root)).err).toContain("self-signed");
+    expect(await rotate("--cacerts", cacerts)).toMatchObject(OK);
+    await untilStored();
+    expect((await mesh.ca("import", cacerts)).out).toStartWith("unchanged"); // as Ansible runs it
+    expect((await rotate("--cacerts", opensslCa(mesh.directory, root))).err).toContain(
+      "give a new root",
+    );
+  },
+);
 
 test("a server starts after a crash between the two files of its new CA", async () => {
   const [path, old] = [

@@ -1,5 +1,5 @@
 // Tests `meshctl ca` with CAs from openssl, and the issuer that reads its files.
-import { afterAll, beforeEach, expect, setSystemTime, test } from "bun:test";
+import { afterAll, beforeEach, expect, setSystemTime, beforeAll, test as anyTest } from "bun:test";
 import {
   cpSync,
   existsSync,
@@ -19,13 +19,19 @@ import { Issuer } from "../../../registry/ca/issuer.ts";
 import { openMeshKeys } from "../../../registry/keys/mesh-secret.ts";
 import { openCa } from "../../../registry/main.ts";
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
-import { type OpensslCaOptions, opensslCa } from "../../../test/support/security/openssl-ca.ts";
+import {
+  lacksOpenssl,
+  type OpensslCaOptions,
+  opensslCa,
+} from "../../../test/support/security/openssl-ca.ts";
 
 const DAY_MS = 86_400_000;
+const test = anyTest.skipIf(lacksOpenssl());
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-ca-"));
 const under = (issuer?: string, options?: OpensslCaOptions) =>
   opensslCa(directory, issuer, options);
-const [root, otherRoot] = [under(undefined, { key: "RSA" }), under()];
+let root: string;
+let otherRoot: string;
 const extended = (extensions: Record<string, string>) => under(root, { extensions });
 let state: string;
 const ca = (...words: string[]) => meshctl(["ca", ...words, "--state-dir", state]);
@@ -34,6 +40,9 @@ const open = () =>
 const read = (...path: string[]) => readFileSync(join(...path), "utf8");
 const INSTALLED = { exitCode: 0, out: expect.stringMatching(/^installed/) };
 
+beforeAll(() => {
+  [root, otherRoot] = [under(undefined, { key: "RSA" }), under()];
+});
 beforeEach(() => {
   setSystemTime();
   state = join(mkdtempSync(join(directory, "state-")), "server");

@@ -3,7 +3,7 @@
 // untouched, because both ends of every veth are inside namespaces. All names start with PREFIX, so
 // that a killed demo's leftovers can be found and removed.
 
-import { type ChildProcess, spawn } from "node:child_process";
+import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import {
   closeSync,
   mkdirSync,
@@ -56,6 +56,7 @@ export class Lab {
   readonly #consul: string | undefined;
   readonly #deno: DenoMesh | undefined;
   #isUp: Promise<void> = Promise.resolve();
+  #rootlessPrefix: readonly string[] | undefined;
   #isDown = false;
 
   /**
@@ -206,8 +207,10 @@ export class Lab {
   }
 
   #enter(namespace: string): readonly string[] {
-    // No namespace marks these processes for a later cleanup, so the kernel must end them if the demo is killed.
-    if (IS_ROOTLESS && !this.#isDown) return ["setpriv", "--pdeathsig", "KILL", "--"];
+    if (IS_ROOTLESS && !this.#isDown) {
+      this.#rootlessPrefix ??= parentDeathPrefix();
+      return this.#rootlessPrefix;
+    }
     const pid = this.#isDown ? undefined : this.#holders.get(namespace)?.pid;
     if (pid === undefined) throw new Error(`the demo has no namespace ${namespace}`);
     return ["nsenter", "-t", String(pid), "--mount", "--uts", "--net", "--"];
@@ -237,6 +240,15 @@ export class Lab {
       }
     });
   }
+}
+
+/**
+ * No namespace marks rootless processes for a later cleanup, so the kernel should end them if the demo gets SIGKILL.
+ * Empty without setpriv 2.33, as on RHEL 8.
+ */
+function parentDeathPrefix(): readonly string[] {
+  const options = ["--pdeathsig", "KILL", "--"];
+  return spawnSync("setpriv", [...options, "true"]).status === 0 ? ["setpriv", ...options] : [];
 }
 
 function asUser(uid: number, capabilities: readonly string[]): readonly string[] {

@@ -1,33 +1,16 @@
 // Checks the demo's prerequisites on this machine.
 
-import { accessSync, constants, lstatSync } from "node:fs";
-import { delimiter, join } from "node:path";
+import { lstatSync } from "node:fs";
 import { RUN_DIRECTORY } from "../parts/layout.ts";
-import { MISSING_PRIVILEGES } from "../parts/privileges.ts";
+import { MISSING_FOR_NAMESPACES } from "../parts/privileges.ts";
 import { run } from "./shell.ts";
-
-const TOOLS: readonly { readonly name: string; readonly from: string }[] = [
-  { name: "ip", from: "iproute2" },
-  { name: "iptables", from: "iptables" },
-  { name: "nft", from: "nftables" },
-  { name: "nsenter", from: "util-linux" },
-  { name: "unshare", from: "util-linux" },
-  { name: "setpriv", from: "util-linux" },
-  { name: "mount", from: "mount" },
-];
 
 /** One sentence with a remedy for each missing prerequisite. Empty if the demo can run. */
 export async function missingRequirements(): Promise<string[]> {
   if (process.platform !== "linux")
     return ["The demo needs Linux: it makes its hosts from network namespaces."];
-  if (MISSING_PRIVILEGES !== undefined) return [`Network namespaces need ${MISSING_PRIVILEGES}.`];
-  const lacking = TOOLS.filter(({ name }) => pathOf(name) === undefined);
-  if (lacking.length > 0) {
-    const packages = [...new Set(lacking.map(({ from }) => from))].join(" ");
-    return [
-      `The demo needs ${lacking.map(({ name }) => name).join(", ")}: apt-get install -y ${packages}.`,
-    ];
-  }
+  if (MISSING_FOR_NAMESPACES !== undefined)
+    return [`Network namespaces need ${MISSING_FOR_NAMESPACES}.`];
   const probe = await run(["unshare", "--net", "--mount", "--uts", "true"]);
   if (probe.code === 0) return [];
   return [
@@ -42,31 +25,10 @@ export function missingRootlessRequirements(needsConsul: boolean): string[] {
   const missing: string[] = [];
   if (owner !== undefined && owner !== process.getuid?.())
     missing.push(`${RUN_DIRECTORY} belongs to another user: set TMPDIR to another directory.`);
-  if (pathOf("setpriv") === undefined)
-    missing.push("The demo needs setpriv: apt-get install -y util-linux.");
   // Without a network namespace the demo could write to the machine's own Consul.
   if (needsConsul)
     missing.push(
-      `--registry consul needs ${MISSING_PRIVILEGES}: omit it, or run the demo as root outside a container.`,
+      `--registry consul needs ${MISSING_FOR_NAMESPACES}. Omit the option to run the demo in rootless mode.`,
     );
   return missing;
-}
-
-/** `su` and some services leave the system directories out of root's PATH. */
-export function addSystemPaths(): void {
-  process.env["PATH"] = `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin:/usr/bin:/bin`;
-}
-
-export function pathOf(tool: string): string | undefined {
-  return (process.env["PATH"] ?? "")
-    .split(delimiter)
-    .map((directory) => join(directory, tool))
-    .find((path) => {
-      try {
-        accessSync(path, constants.X_OK);
-        return true;
-      } catch {
-        return false;
-      }
-    });
 }

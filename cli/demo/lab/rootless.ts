@@ -1,7 +1,7 @@
 // The demo's rootless mode: each host is a loopback address, and explicit ports of its agent replace the redirect.
 import { METRICS_PORT } from "../../../agent/api/schema/constants.ts";
 import { addressOf, type DemoHost, ECHO_PORT, HTTP_PORT, UID } from "../parts/layout.ts";
-import { IS_ROOTLESS, MISSING_PRIVILEGES } from "../parts/privileges.ts";
+import { IS_ROOTLESS, MISSING_FOR_NAMESPACES } from "../parts/privileges.ts";
 
 export interface Target {
   readonly host: string;
@@ -75,7 +75,7 @@ export function rootlessEnvironment(from: DemoHost, uid: number): Record<string,
 }
 
 export const ROOTLESS_NOTICE = [
-  `Rootless mode, because the demo runs without ${MISSING_PRIVILEGES}. This mode exists only in the demo.`,
+  `Rootless mode, because the demo runs without ${MISSING_FOR_NAMESPACES}. This mode exists only in the demo.`,
   "  The config server, the agents, mTLS and the policies are real. Each host is a loopback address,",
   "  and the programs reach their agents through explicit ports.",
   "  It does not separate local users: any user of this machine can use any workload's identity, or bypass the agents.",

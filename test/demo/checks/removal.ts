@@ -3,7 +3,7 @@
 // --purge` also removes files and processes, and deregisters the host.
 import { existsSync, statSync } from "node:fs";
 import { adminSocketOf, isAgentReady, stateOf } from "../../../cli/demo/lab/agents.ts";
-import { pathOf } from "../../../cli/demo/lab/requirements.ts";
+import { pathOf } from "../../../cli/demo/parts/system-programs.ts";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
 import {

@@ -4,9 +4,10 @@ import colors from "picocolors";
 import { messageOf } from "../../../agent/base/errors.ts";
 import type { Demo, MakeDemo } from "../../../cli/demo/lab/demo.ts";
 import type { Progress } from "../../../cli/demo/lab/progress.ts";
-import { pathOf } from "../../../cli/demo/lab/requirements.ts";
+import { findConsul } from "../../../cli/demo/lab/consul.ts";
+import { missingPrograms } from "../../../cli/demo/parts/system-programs.ts";
 import { logPath } from "../../../cli/demo/lab/run-directory.ts";
-import { IS_ROOTLESS } from "../../../cli/demo/parts/privileges.ts";
+import { IS_ROOTLESS, MISSING_FOR_NAMESPACES } from "../../../cli/demo/parts/privileges.ts";
 import { Capture } from "../capture.ts";
 import { installHelpers } from "../helpers.ts";
 import { rootlessAuthorization, rootlessMtls } from "../rootless-steps.ts";
@@ -50,24 +51,28 @@ const STEPS: readonly Step[] = [
 ];
 export const STEP_NUMBERS: readonly number[] = STEPS.map(({ number }) => number);
 
-/** Steps that cannot run in this process, with the reason. */
-const SKIPPED: ReadonlyMap<number, string> = new Map(
-  IS_ROOTLESS
-    ? [
-        [powerLoss.number, "it disconnects a host's network interface"],
-        [agentDeath.number, "it tests the firewall rules"],
-        [upgrade.number, "it replaces the executable by a bind mount"],
-        [removal.number, "it removes the redirect"],
-        [onConsul.number, "it runs Consul in a network namespace"],
-      ]
-    : [],
-);
+/** The steps that the rootless mode cannot run, with the reason. */
+const NEED_NAMESPACES: ReadonlyMap<number, string> = new Map([
+  [powerLoss.number, "it disconnects a host's network interface"],
+  [agentDeath.number, "it tests the firewall rules"],
+  [upgrade.number, "it replaces the executable by a bind mount"],
+  [removal.number, "it removes the redirect"],
+  [onConsul.number, "it runs Consul in a network namespace"],
+]);
+
+/** What the step needs and this machine lacks. Undefined: the step can run. */
+function missingFor(step: number): string | undefined {
+  if (IS_ROOTLESS) {
+    const reason = NEED_NAMESPACES.get(step);
+    return reason && `${MISSING_FOR_NAMESPACES}: ${reason}`;
+  }
+  if (step === onConsul.number && findConsul() === undefined) return "consul (bash .ci/consul)";
+  const readsPackets = [...NEEDS_CAPTURE, agentDeath.number].includes(step);
+  return readsPackets ? missingPrograms(["tcpdump"]) : undefined;
+}
 
 /** Steps that need a demo of their own, run after the others. */
 const APART: readonly Step[] = [onConsul];
-
-export const needsConsul = (parts: readonly number[]): boolean =>
-  parts.includes(onConsul.number) && !SKIPPED.has(onConsul.number);
 
 export interface CheckOptions {
   readonly registry: "embedded" | "consul";
@@ -81,18 +86,17 @@ export async function runChecks(
   progress: Progress,
   { registry, parts, effort }: CheckOptions,
 ): Promise<number> {
-  for (const [number, reason] of SKIPPED)
-    if (parts.includes(number)) progress.line(`skipped ${number}, which needs root: ${reason}`);
-  const steps = STEPS.filter(({ number }) => parts.includes(number) && !SKIPPED.has(number));
+  for (const number of parts) {
+    const missing = missingFor(number);
+    if (missing !== undefined) progress.line(`skipped ${number}, which needs ${missing}`);
+  }
+  const steps = STEPS.filter(({ number }) => parts.includes(number) && !missingFor(number));
   if (steps.length === 0) {
-    progress.line(colors.red("none of the selected steps can run in rootless mode"));
+    progress.line(colors.red("none of the selected steps can run here"));
     return 1;
   }
   const together = steps.filter((step) => !APART.includes(step));
   const apart = steps.filter((step) => APART.includes(step));
-  const reader = parts.find((part) => [...NEEDS_CAPTURE, agentDeath.number].includes(part));
-  if (!IS_ROOTLESS && reader !== undefined && pathOf("tcpdump") === undefined)
-    throw new Error(`step ${reader} reads packets with tcpdump: apt-get install -y tcpdump`);
   let passed = 0;
   let demo: Demo | undefined;
   for (const [group, store] of [

@@ -2,18 +2,14 @@
 // executable.
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
-import { existsSync } from "node:fs";
-import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
+import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 import { consulExecutable } from "../../support/server/consul.ts";
 
-const EXECUTABLE = "dist/meshctl";
 const WITHIN_MS = 240_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const OUTAGE_SECONDS = isFull ? "60" : "1";
 setDefaultTimeout(WITHIN_MS + 10_000);
-const missing = await missingRequirements();
-if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm run build\`.`);
-if (missing.length > 0) console.error(`SKIPPED: ${missing.join(" ")}`);
+const cannotRun = isSkipped("the demo on Consul", NEEDS_PRIVILEGES ?? NEEDS_EXECUTABLE);
 
 const run = (env: Record<string, string>, ...more: readonly string[]) =>
   spawnSync(process.execPath, ["test/demo/main.ts", ...more], {
@@ -23,7 +19,7 @@ const run = (env: Record<string, string>, ...more: readonly string[]) =>
   });
 
 // Full tier only. The fast tier covers a real Consul in the tests of registry/.
-const story = isFull ? test.skipIf(missing.length > 0) : () => {};
+const story = isFull ? test.skipIf(cannotRun) : () => {};
 story("step 12 of the demo's check passes on a real Consul, and leaves nothing behind", () => {
   const { status, stdout, stderr } = run(
     { IRONMESH_CONSUL: consulExecutable() },
@@ -36,8 +32,12 @@ story("step 12 of the demo's check passes on a real Consul, and leaves nothing b
   expect(left).not.toMatch(/im-demo|ironmesh-demo/);
 });
 
-test.skipIf(missing.length > 0)("the demo explains how to get Consul when it is missing", () => {
-  const { status, stderr } = run({ IRONMESH_CONSUL: "", PATH: "/nonexistent" }, "--part", "12");
+test.skipIf(cannotRun)("the demo explains how to get Consul when it is missing", () => {
+  const { status, stderr } = run(
+    { IRONMESH_CONSUL: "", PATH: "/nonexistent" },
+    "--registry",
+    "consul",
+  );
   expect(status).toBe(1);
   expect(stderr).toContain("Cannot find the Consul executable: run");
 });

@@ -1,22 +1,18 @@
 // Runs `npm start -- --check` with the built executable. The test's output lists each step's result.
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
-import { existsSync } from "node:fs";
-import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
+import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 import { STEP_NUMBERS } from "../../demo/checks/run-checks.ts";
 
-const EXECUTABLE = "dist/meshctl";
 const CHECK = "test/demo/main.ts";
 const TIMEOUT_MS = 500_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
 /** The fast tier has time only for the first five steps. Steps 6 and 12 have tests of their own. */
 const STEPS = STEP_NUMBERS.filter((n) => n <= 5 || (isFull && n !== 6 && n !== 12));
 setDefaultTimeout(TIMEOUT_MS + 10_000);
-const missing = await missingRequirements();
-if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm run build\`.`);
-if (missing.length > 0) console.error(`SKIPPED: ${missing.join(" ")}`);
+const cannotRun = isSkipped("the demo's check", NEEDS_PRIVILEGES ?? NEEDS_EXECUTABLE);
 
-test.skipIf(missing.length > 0)(
+test.skipIf(cannotRun)(
   `the demo's check passes steps ${STEPS.join()}, and leaves nothing behind`,
   () => {
     const { status, stdout, stderr } = spawnSync(
@@ -38,7 +34,7 @@ test.skipIf(missing.length > 0)(
 /** About 9 s each. */
 const POWER_LOSSES = Number(process.env["POWER_LOSSES"] ?? 3);
 if (isFull)
-  test.skipIf(missing.length > 0)(
+  test.skipIf(cannotRun)(
     `each of ${POWER_LOSSES} power losses of a host is detected, and no later request fails`,
     () => {
       const times = ["--part", "6", "--power-losses", `${POWER_LOSSES}`];

@@ -3,11 +3,10 @@
 // check expects to be absent.
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { Lab, removeLab } from "../../../cli/demo/lab/lab.ts";
 import { PROGRAMS, startProgram, startResolver } from "../../../cli/demo/lab/programs.ts";
-import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
+import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 import { logPath, runningDemo, writeRunDirectory } from "../../../cli/demo/lab/run-directory.ts";
 import { run } from "../../../cli/demo/lab/shell.ts";
 import {
@@ -22,14 +21,12 @@ import { Capture, isAllTlsRecords } from "../../demo/capture.ts";
 import { helperCommand, installHelpers } from "../../demo/helpers.ts";
 import type { MeasureJob, MeasureResult } from "../../demo/parts/measure.ts";
 
-const missing = await missingRequirements();
+const cannotRun = isSkipped("the demo's lab", NEEDS_PRIVILEGES ?? NEEDS_EXECUTABLE);
 /**
  * The hosts run the executable instead of the sources, because their users cannot read a checkout
  * under /root.
  */
 const EXECUTABLE = resolve("dist/meshctl");
-if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm run build\`.`);
-if (missing.length > 0) console.error(`SKIPPED: ${missing.join(" ")}`);
 /**
  * Tears down only a lab that this file created, because a user's demo may be running on this
  * machine.
@@ -40,7 +37,7 @@ const urlOf = (name: "details" | "ratings" | "reviews-v3", port: number): string
   `http://${addressOf(hostOf(name))}:${port}`;
 
 beforeAll(async () => {
-  if (missing.length > 0) return;
+  if (cannotRun) return;
   if (runningDemo() !== undefined) throw new Error("stop the demo that runs on this machine first");
   isOurs = true;
   await removeLab();
@@ -82,7 +79,7 @@ async function until(holds: () => Promise<boolean>): Promise<void> {
   while (!(await holds())) await Bun.sleep(50);
 }
 
-test.skipIf(missing.length > 0)(
+test.skipIf(cannotRun)(
   "the bookstore's page shows details and coloured stars, from programs on four hosts",
   async () => {
     const target = addressOf(hostNamed("web"));
@@ -96,7 +93,7 @@ test.skipIf(missing.length > 0)(
   },
 );
 
-test.skipIf(missing.length > 0)(
+test.skipIf(cannotRun)(
   "an ordinary name resolves through the router's resolver, and another does not exist",
   async () => {
     const lookUp = (name: string) =>
@@ -107,25 +104,19 @@ test.skipIf(missing.length > 0)(
   },
 );
 
-test.skipIf(missing.length > 0)(
-  "a capture on the router reads plain HTTP between hosts",
-  async () => {
-    const capture = await Capture.start(lab, logPath("capture"));
-    await measure("south", UID.otherUser, page(addressOf(hostNamed("web"))));
-    const flows = await capture.stop();
-    const requests = flows.filter(({ payload }) => payload.includes("GET /reviews/0 HTTP/1.1"));
-    expect(requests).toHaveLength(1);
-    expect(isAllTlsRecords(requests[0]?.payload ?? Buffer.alloc(0))).toBe(false);
-  },
-);
+test.skipIf(cannotRun)("a capture on the router reads plain HTTP between hosts", async () => {
+  const capture = await Capture.start(lab, logPath("capture"));
+  await measure("south", UID.otherUser, page(addressOf(hostNamed("web"))));
+  const flows = await capture.stop();
+  const requests = flows.filter(({ payload }) => payload.includes("GET /reviews/0 HTTP/1.1"));
+  expect(requests).toHaveLength(1);
+  expect(isAllTlsRecords(requests[0]?.payload ?? Buffer.alloc(0))).toBe(false);
+});
 
-test.skipIf(missing.length > 0)(
-  "tearing down the lab removes its namespaces and files",
-  async () => {
-    await lab.down();
-    expect((await run(["ip", "netns"])).stdout).not.toContain("im-demo-");
-    expect(
-      (await run(["ls", "/run/netns", "/etc/netns", "/run/ironmesh-demo"])).stdout,
-    ).not.toContain("im-demo");
-  },
-);
+test.skipIf(cannotRun)("tearing down the lab removes its namespaces and files", async () => {
+  await lab.down();
+  expect((await run(["ip", "netns"])).stdout).not.toContain("im-demo-");
+  expect(
+    (await run(["ls", "/run/netns", "/etc/netns", "/run/ironmesh-demo"])).stdout,
+  ).not.toContain("im-demo");
+});

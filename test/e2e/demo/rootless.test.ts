@@ -12,11 +12,9 @@ import { fullTierTest } from "../../support/base/full-tier.ts";
 const TIMEOUT_MS = 240_000;
 setDefaultTimeout(TIMEOUT_MS + 10_000);
 const DROPPED = "-net_admin,-sys_admin";
-const UNPRIVILEGED = [
-  "setpriv",
-  ...(IS_ROOTLESS ? [] : ["--bounding-set", DROPPED, "--inh-caps", DROPPED]),
-  "--",
-];
+const UNPRIVILEGED = IS_ROOTLESS
+  ? []
+  : ["setpriv", "--bounding-set", DROPPED, "--inh-caps", DROPPED, "--"];
 const directory = mkdtempSync(join(tmpdir(), "im-rootless-"));
 const env = {
   ...process.env,
@@ -49,7 +47,7 @@ test("the check holds without privileges, names the steps that it skips, and lea
   console.log(stdout, stderr);
   expect(status).toBe(0);
   expect(stdout).toContain("It does not separate local users");
-  expect(stdout).toMatch(/^skipped 6, which needs root: /m);
+  expect(stdout).toMatch(/^skipped 6, which needs .+: it disconnects/m);
   expect(stdout.match(/^ok \d+ /gm)).toHaveLength(isFull ? 12 : 2);
   expect(readdirSync(directory)).toEqual([]);
   expect(demoProcesses()).toEqual([]);

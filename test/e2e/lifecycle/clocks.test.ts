@@ -2,21 +2,17 @@
 // (test/support/hosts/wrong-clock.c).
 
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { spawnSync } from "node:child_process";
 import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { isSkipped, needsProgram } from "../../support/base/skip.ts";
 import { WrongClocks } from "../../support/hosts/wrong-clocks.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
-const hasCompiler = spawnSync("cc", ["--version"]).status === 0;
-if (isFull && !hasCompiler) {
-  if (process.env["CI"] !== undefined) throw new Error("clocks of hosts: needs cc");
-  console.error("SKIPPED clocks of hosts: needs cc");
-}
-const can = isFull && hasCompiler && (await canRun("clocks of hosts"));
+const can =
+  isFull && !isSkipped("clocks of hosts", needsProgram("cc")) && (await canRun("clocks of hosts"));
 let mesh: Mesh;
 /** Sets how many seconds b's clock is ahead. */
 let setClock: (seconds: number) => void;

@@ -10,38 +10,15 @@ import { hostRunner, type Runner } from "../../../agent/os/process/exec.ts";
 import type { GuardOwnerConfig } from "../../../agent/redirect/guard/owner-process.ts";
 import { PATIENCE } from "../../support/base/patience.ts";
 import { PublicDir } from "../../support/base/public-dir.ts";
-import { NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 
 export const AGENT_UID = 54_242;
 export const HOST = { ip: "10.77.1.1", ip6: "fd77:1::1" };
 export const CONTAINER = { ip: "172.17.0.2" };
 export const PEER = { ip: "10.77.1.2", ip6: "fd77:1::2" };
 
-const needed = ["ip", "iptables-restore", "ipset", "nft", "setpriv"];
-const isThere = (program: string): boolean =>
-  spawnSync("sh", ["-c", `command -v ${program}`]).status === 0;
-
-/** The reason why these tests cannot run here, or undefined if they can. */
-export function whyNot(): string | undefined {
-  if (NEEDS_PRIVILEGES !== undefined) return NEEDS_PRIVILEGES;
-  const missing = needed.filter((program) => !isThere(program));
-  if (missing.length > 0) return `needs ${missing.join(", ")}: npm run setup installs them`;
-  const made = spawnSync("ip", ["netns", "add", `im-rd-probe-${process.pid}`]);
-  spawnSync("ip", ["netns", "del", `im-rd-probe-${process.pid}`]);
-  return made.status === 0 ? undefined : "the kernel allows no network namespaces here";
-}
-
-/**
- * Prints the reason when the suite must be skipped. Throws in CI, where a skipped test is a
- * failure.
- */
-export function canRun(suite: string): boolean {
-  const reason = whyNot();
-  if (reason === undefined) return true;
-  if (process.env["CI"] !== undefined) throw new Error(`${suite}: ${reason}`);
-  console.error(`SKIPPED ${suite}: ${reason}`);
-  return false;
-}
+/** Whether this machine can run the lab. If not, it prints why the suite is skipped. */
+export const canRun = (suite: string): boolean => !isSkipped(suite, NEEDS_PRIVILEGES);
 
 let labs = 0;
 

@@ -13,11 +13,10 @@ import {
   rmSync,
   writeFileSync,
 } from "node:fs";
-import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
 import { type Finished, run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { PATIENCE } from "../base/patience.ts";
 import { PublicDir } from "../base/public-dir.ts";
-import { NEEDS_PRIVILEGES } from "../base/skip.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "../base/skip.ts";
 import { Remote } from "./remote.ts";
 
 export type HostName = "a" | "b" | "c";
@@ -26,20 +25,9 @@ export const ADDRESS = { a: "10.79.1.1", b: "10.79.1.2", c: "10.79.1.3" } as con
 export const ADDRESS6 = { a: "fd79:1::1", b: "fd79:1::2", c: "fd79:1::3" } as const;
 export const PREFIX = "im-e2e-";
 
-/**
- * Whether this machine meets the requirements. If not, it prints why the suite is skipped, or
- * throws under CI.
- */
-export async function canRun(suite: string): Promise<boolean> {
-  const missing = NEEDS_PRIVILEGES ? [NEEDS_PRIVILEGES] : await missingRequirements();
-  for (const program of NEEDS_PRIVILEGES ? [] : ["curl", "node"])
-    if (spawnSync("sh", ["-c", `command -v ${program}`]).status !== 0)
-      missing.push(`The tests need ${program}: npm run setup installs it.`);
-  if (missing.length === 0) return true;
-  if (process.env["CI"] !== undefined) throw new Error(`${suite}: ${missing.join(" ")}`);
-  console.error(`SKIPPED ${suite}: ${missing.join(" ")}`);
-  return false;
-}
+/** Whether this machine can run hosts. If not, it prints why the suite is skipped. */
+export const canRun = async (suite: string): Promise<boolean> =>
+  !isSkipped(suite, NEEDS_PRIVILEGES);
 
 export interface As {
   readonly uid: number;

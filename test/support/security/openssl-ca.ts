@@ -2,6 +2,17 @@
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
+import { isSkipped, needsProgram } from "../base/skip.ts";
+
+/** The condition for `skipIf`. RHEL 8 and Debian 11 have OpenSSL 1.1, which lacks options that the tests use. */
+export function lacksOpenssl(): boolean {
+  const isOld = () =>
+    execFileSync("openssl", ["version"], { encoding: "utf8" }).startsWith("OpenSSL 1.");
+  const reason =
+    needsProgram("openssl") ??
+    (isOld() ? "needs OpenSSL 3 (micromamba install -c conda-forge openssl)" : undefined);
+  return isSkipped("CAs from openssl", reason);
+}
 
 export interface OpensslCaOptions {
   /** Default: P-256. Keys are written as PKCS#1 or SEC1. */

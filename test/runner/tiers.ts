@@ -1,0 +1,152 @@
+// The jobs of each tier, and their order.
+import { globSync } from "node:fs";
+import type { Job, Queue, Stage } from "./runner.ts";
+
+const queue = (concurrency: number, jobs: readonly Job[]): Queue => ({ concurrency, jobs });
+
+/** Test files, in the order of the patterns. A pattern omits `.test.ts`. Throws if one matches nothing. */
+function files(...patterns: readonly string[]): string[] {
+  const found = patterns.flatMap((pattern) => {
+    const matches = globSync(`${pattern}.test.ts`).sort();
+    if (matches.length === 0)
+      throw new Error(`no test file matches ${pattern}: correct test/runner/tiers.ts`);
+    return matches;
+  });
+  return [...new Set(found)];
+}
+
+const without = (paths: readonly string[], excluded: readonly string[]): string[] =>
+  paths.filter((path) => !excluded.includes(path));
+/** The files share one process, so each module loads once. */
+const suite = (name: string, paths: readonly string[]): Job => ({
+  name,
+  tests: paths.map((path) => `./${path}`),
+});
+const eachFile = (paths: readonly string[]): Job[] => paths.map((path) => suite(path, [path]));
+const tool = (name: string, line: string): Job => ({
+  name,
+  command: ["sh", "-c", `node_modules/.bin/${line}`],
+});
+
+const EXECUTABLE = tool("build dist/meshctl", "bun build.ts");
+/** The build exits with 1 where Deno's base binary is not available. The tests run the bundle. */
+const DENO_BUNDLE = tool(
+  "bundle for Deno",
+  "bun build.ts --runtime deno || [ -s dist/deno/cli/main.js ]",
+);
+export const BUILD = {
+  bun: [queue(1, [EXECUTABLE])],
+  bunAndDeno: [queue(1, [EXECUTABLE, DENO_BUNDLE])],
+};
+
+const STATIC_CHECKS = [
+  tool("types (tsc)", "tsc"),
+  tool("format and lint (biome)", "biome ci --diagnostic-level=error --colors=off"),
+  tool("nothing unused (knip)", "knip"),
+  tool("types of the page (tsc)", "tsc -p registry/dashboard/page"),
+];
+
+/** These mostly wait for Consul or for a server that restarts. */
+const WITH_CONSUL = files(
+  "registry/tests/{on-consul,catalog-on-consul,kill-nine,restored-store}",
+  "registry/store/consul",
+);
+const PROXY = files("agent/proxy/**/*");
+const UNIT_TESTS = [
+  suite("agent/proxy", PROXY),
+  suite("agent", without(files("agent/**/*"), PROXY)),
+  suite("registry", without(files("registry/**/*"), WITH_CONSUL)),
+  suite("registry with Consul", WITH_CONSUL),
+  suite("cli", files("cli/**/*")),
+  suite(
+    "contracts, docs and simulations",
+    files(
+      "test/architecture",
+      "test/ansible/files",
+      "test/{contract,golden,conformance,decisions,demo,docs,documents,routes,runner,simulation,support}/**/*",
+    ),
+  ),
+  suite("fuzz", files("test/fuzz/*")),
+];
+
+/** Its agents need both cores. */
+const LOST_SERVERS = files("test/e2e/lifecycle/lost-servers");
+/** They share their addresses, so they run in sequence. */
+const DEMOS = files("test/e2e/demo/*");
+/** It runs the whole fast tier four times, with its demo. */
+const FRESH_MACHINES = files("test/vm/fresh-machine");
+/** They repeat the booted tests on more kinds of hosts, and each takes minutes. */
+const MORE_HOSTS = files(
+  "test/vm/{selinux,operations,ansible-consul,ansible-vault}",
+  "test/vm/probes/profiles/{adopted,debian-11,debian-13,docker-adopted,ipv6-only,nftables,own-resolver}",
+);
+
+function fast(): Stage[] {
+  // A sample, the longest first. The full tier runs all tests on hosts, so a new file adds no time here.
+  const onHosts = files(
+    "test/netns/{guard,datagrams,redirect,dns}",
+    "test/e2e/security/{identity,port-access}",
+    "test/e2e/gateways/gateways",
+    "test/e2e/hosts/before-after",
+    "test/e2e/lifecycle/{lifecycle,upgrade}",
+    "test/e2e/demo/rootless",
+    "test/e2e/traffic/{failures,http,http2,tls,grpc}",
+    "test/netns/{firewall-backend,containers,forgotten,permission,cgroup-rules,own-listeners,local-address,nft-listing}",
+    "test/e2e/security/{key-exchange,token-in-arguments}",
+    "test/e2e/lifecycle/executable",
+  );
+  const demo = suite("the demo", files("test/e2e/demo/{demo,lab}"));
+  return [[queue(4, [...UNIT_TESTS, demo, ...STATIC_CHECKS, ...eachFile(onHosts)])]];
+}
+
+function full(): Stage[] {
+  // The longest come first.
+  const onHosts = files(
+    "test/vm/ansible",
+    "test/vm/packages",
+    "test/vm/canary",
+    "test/vm/**/*",
+    "test/ansible/collection",
+    "test/soak/soak",
+    "test/browser/*",
+    "test/e2e/*/*",
+  );
+  const inSequence = [
+    ...STATIC_CHECKS,
+    ...UNIT_TESTS,
+    suite("tests in network namespaces", files("test/netns/**/*")),
+    suite("the same calls through Envoy", files("test/differential/**/*")),
+    // Both start a demo. They come last, because their many threads would slow down Ansible.
+    suite("the demo", DEMOS),
+    suite("the same sources under Deno", files("test/deno/**/*")),
+  ];
+  return [
+    [queue(1, eachFile(LOST_SERVERS))],
+    [
+      queue(1, inSequence),
+      queue(
+        2,
+        eachFile(without(onHosts, [...LOST_SERVERS, ...DEMOS, ...FRESH_MACHINES, ...MORE_HOSTS])),
+      ),
+    ],
+  ];
+}
+
+function large(): Stage[] {
+  const withLargeCounts = files(
+    "test/e2e/faults/{seeded-faults,twin,stalled-readers,stalled-requests}",
+    "test/soak/soak",
+    "test/fuzz/*",
+    "test/simulation/{gossip,convergence}",
+    "registry/push/tests/incremental",
+    "test/differential/calls",
+    "test/e2e/demo/demo",
+    "test/e2e/security/port-access-fuzz",
+  );
+  return [
+    [queue(1, eachFile([...LOST_SERVERS, ...FRESH_MACHINES]))],
+    [queue(2, eachFile([...withLargeCounts, ...MORE_HOSTS]))],
+  ];
+}
+
+export const TIERS = { fast, full, large };
