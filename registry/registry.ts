@@ -334,6 +334,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       hub,
       graph: (windowSeconds) => graphNow({ hub, traffic, clock }, windowSeconds, "service"),
       rollouts: () => rollouts?.views() ?? [],
+      unprotectedTasks: () => mesh.taskReport.unprotected,
       timers,
       log,
     });

@@ -6,7 +6,7 @@ metadata:
   labels: { app: api }
 spec:
   source: mesos
-  mesos: { principal: marathon, name: api.shop }
+  mesos: { principal: marathon, app: /shop/api }
   serviceAccount: api
   copyLabels: [version]
   services:

@@ -69,6 +69,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The agent rejected the newest version and runs an older one. Run `meshctl status`.
+      - alert: IronmeshWorkloadNotMatched
+        expr: ironmesh_workload_problems > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The agent cannot match the processes or ports of a workload or task. Run `meshctl check` on the host.
       - alert: IronmeshStateNotStored
         expr: ironmesh_state_write_failed == 1
         for: 5m
@@ -115,6 +121,18 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The config server stores no changes. Consul is unreachable, or the store was rolled back.
+      - alert: IronmeshTaskUnprotected
+        expr: ironmesh_server_unprotected_tasks > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: A selected Mesos or Nomad task lacks its identity or its policies. Run `meshctl status`.
+      - alert: IronmeshSourceUnreachable
+        expr: ironmesh_server_unreachable_sources > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The server cannot read a discovery source, so new tasks get no identity. Run `meshctl status`.
       - alert: IronmeshAuthorityExpiring
         expr: ironmesh_server_ca_warnings > 0
         for: 15m

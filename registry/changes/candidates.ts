@@ -15,7 +15,7 @@ import { pendingOf } from "../model/pending/current.ts";
 import { Overlay } from "../model/pending/overlay.ts";
 import { withOverlay } from "../model/pending/pending-change.ts";
 import { withSelectedHosts } from "../model/selected-hosts.ts";
-import { withTaskMembers } from "../model/task-members.ts";
+import { NO_TASK_PROBLEMS, type TaskReport, withTaskMembers } from "../model/task-members.ts";
 import { type Publication, UnitBuilder } from "../model/units.ts";
 import { withRows } from "../store/sorted-rows.ts";
 import type { Allocation, MeshState } from "../store/store.ts";
@@ -29,7 +29,7 @@ export interface CandidatesDeps {
 }
 
 /** The Workloads that agents get: selectors are resolved, and members of groups and tasks are added. */
-export const withAllWorkloads = (stored: MeshState) =>
+const withAllWorkloads = (stored: MeshState) =>
   withTaskMembers(withGroupMembers(withSelectedHosts(stored)));
 
 export class Candidates {
@@ -46,6 +46,11 @@ export class Candidates {
     this.#settings = settings;
     this.#deps = deps;
     this.#units = new UnitBuilder(deps.forms);
+  }
+
+  /** The report of the last stored candidate. */
+  get taskReport(): TaskReport {
+    return this.#published?.taskReport ?? NO_TASK_PROBLEMS;
   }
 
   /** Records that this candidate's state is now stored. */
@@ -87,7 +92,7 @@ export class Candidates {
   }
 
   #build(stored: MeshState, overlay?: Overlay<Publication>): Result<Candidate, readonly Problem[]> {
-    const { state: fresh, unready, warnings } = withAllWorkloads(stored);
+    const { state: fresh, unready, report } = withAllWorkloads(stored);
     const state = this.#withKnownDocuments(fresh, stored);
     const catalog = this.#deps.catalog.view({
       resources: state.resources.map(({ document }) => document),
@@ -98,8 +103,13 @@ export class Candidates {
       nowMs: this.#deps.clock.wallMs(),
     });
     if (!catalog.ok) return catalog;
+    // A task's error must not block a change, because a tenant can cause one.
+    const warnings = report.problems.map(
+      (problem): Problem => ({ ...problem, severity: "warning" }),
+    );
     return ok({
       state,
+      taskReport: report,
       catalog: { ...catalog.value, warnings: [...catalog.value.warnings, ...warnings] },
       publication: this.#units.publish(state, catalog.value, this.#settings, overlay),
       mesh: { ...this.#settings, networkGateways: networkGateways(state) },

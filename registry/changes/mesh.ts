@@ -16,6 +16,7 @@ import { Serial } from "../../agent/base/serial.ts";
 import type { Catalog } from "../catalog/catalog.ts";
 import { type EditCheck, editsOf, refusedEdits } from "../model/edits.ts";
 import { isRollout, type RolloutUpdate } from "../model/rollout-steps.ts";
+import type { TaskReport } from "../model/task-members.ts";
 import type { Hub } from "../push/hub.ts";
 import type { MeshSessions } from "../push/mesh-sessions.ts";
 import { isBefore, PENDING_RESTORE } from "../store/rollback.ts";
@@ -30,7 +31,7 @@ import type {
 } from "../store/store.ts";
 import { removedForAbsence } from "./absent-removals.ts";
 import { admitPlugins, type PluginDeps } from "./admit-plugins.ts";
-import { Candidates, withAllWorkloads } from "./candidates.ts";
+import { Candidates } from "./candidates.ts";
 import { checkDocuments } from "./check-documents.ts";
 import type { Candidate } from "./compile-hosts.ts";
 import { linesOfDiscovered } from "./discovered-change.ts";
@@ -371,9 +372,9 @@ export class Mesh {
     return this.#candidates.ofStored(await this.#deps.store.state());
   }
 
-  /** Warnings that explain why selected tasks have no identity. */
-  taskWarnings(stored: MeshState): readonly Problem[] {
-    return withAllWorkloads(stored).warnings;
+  /** The unprotected tasks of the published version. */
+  get taskReport(): TaskReport {
+    return this.#candidates.taskReport;
   }
 
   async #publishStored(): Promise<void> {

@@ -21,11 +21,14 @@ import {
   type OperatorEnv,
   onlyOperators,
 } from "../http/require-operator.ts";
+import type { OperatorRoutesDeps } from "../http/routes/operators.ts";
 import type { Hub } from "../push/hub.ts";
 import type { ServerMeter } from "./server-meter.ts";
 import { targetsOf } from "./targets.ts";
 
-export interface MetricsRoutesDeps extends OperatorAuthDeps {
+export interface MetricsRoutesDeps
+  extends OperatorAuthDeps,
+    Pick<OperatorRoutesDeps, "mesh" | "sources"> {
   readonly hub: Hub;
   readonly issuer: Issuer;
   readonly meter: ServerMeter;
@@ -49,6 +52,7 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
         ...processFamilies("pilot", deps.version),
         ...deps.meter.families,
         ...hostFamilies(deps),
+        ...(await sourceFamilies(deps)),
         ...(await expiryFamilies(deps, c.get("self").expiresAtMs)),
       ];
       return c.body([...prometheusPieces(families)].join(""), 200, {
@@ -104,6 +108,23 @@ function hostFamilies({ hub, isReady }: MetricsRoutesDeps): Family[] {
       behind,
     ),
     gauge("ironmesh_server_ready", "1 if this server can store changes.", Number(isReady())),
+  ];
+}
+
+async function sourceFamilies({ mesh, sources, store }: MetricsRoutesDeps): Promise<Family[]> {
+  return [
+    familyOf(
+      "ironmesh_server_unprotected_tasks",
+      "gauge",
+      "Selected tasks that lack their identity, or the policies of a declared port.",
+      mesh.taskReport.unprotected,
+    ),
+    familyOf(
+      "ironmesh_server_unreachable_sources",
+      "gauge",
+      "Discovery sources that this server cannot read.",
+      sources(await store.state()).filter(({ state }) => state === "unreachable").length,
+    ),
   ];
 }
 

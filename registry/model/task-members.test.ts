@@ -66,7 +66,7 @@ function meshOf(documents: readonly ResourceDocument[], tasks: readonly Discover
     tasks,
     resources: documents.map((document) => ({ document, revision: 1 })),
   };
-  const { state, unready, warnings } = withTaskMembers(stored);
+  const { state, unready, report } = withTaskMembers(stored);
   const resources = state.resources.map(({ document }) => document);
   const view = new EmbeddedCatalog().view({
     ...state,
@@ -87,7 +87,8 @@ function meshOf(documents: readonly ResourceDocument[], tasks: readonly Discover
   return {
     sent: publication.documentsFor("vm1"),
     endpoints: view.value.endpoints.get("api.default.mesh"),
-    reasons: warnings.map(({ reason }) => reason),
+    reasons: report.problems.map(({ reason }) => reason),
+    unprotected: report.unprotected,
   };
 }
 
@@ -118,6 +119,7 @@ test("without tasks the service stays declared", () => {
     sent: [],
     endpoints: [],
     reasons: ["selects no task at present"],
+    unprotected: 0,
   });
 });
 
@@ -174,13 +176,52 @@ test("tasks that share a container share an identity, and never have two", () =>
   ]);
 });
 
-test("a host accepts 99 workloads; further tasks get a warning and break nothing", () => {
+test("a host accepts 99 workloads; further tasks are an error and break nothing", () => {
   const { sent, reasons } = meshOf(
     [rule()],
     Array.from({ length: 100 }, (_, i) => task(i)),
   );
   expect(sent).toHaveLength(99);
   expect(reasons).toEqual(["task f/99 has no identity: host vm1 has 99 workloads already"]);
+});
+
+test("each unprotected task counts once, also beyond the listed errors", () => {
+  const { unprotected, reasons } = meshOf(
+    [rule()],
+    [
+      task(1),
+      task(2, { ports: [], problem: "its executor is hidden" }),
+      task(3, { ports: [{ name: "http", port: 15_008 }] }),
+      ...Array.from({ length: 20 }, (_, i) => task(10 + i, { address: "10.0.0.2" })),
+    ],
+  );
+  expect([unprotected, reasons.at(-1)]).toEqual([22, "has 13 more errors"]);
+});
+
+test("a port that no service declares is one warning for all tasks", () => {
+  const tasks = [1, 2].map((n) =>
+    task(n, { ports: [...task(n).ports, { name: "jmx", port: 2_000 + n }] }),
+  );
+  expect(meshOf([rule()], tasks)).toMatchObject({
+    unprotected: 0,
+    reasons: ["no policy applies to the tasks' port jmx: add it to `services`"],
+  });
+});
+
+test("a pending task does not take the static port of its predecessor", () => {
+  const { sent, reasons } = meshOf(
+    [rule()],
+    [task(1, { isPending: true, ports: task(2).ports }), task(2)],
+  );
+  expect(sent.map(readWorkload)).toMatchObject([{ process: { cgroups: ["mesos/c2"] } }]);
+  expect(reasons).toEqual([]);
+});
+
+test("a selector takes one absolute Marathon id", () => {
+  const reasonOf = (more: object) =>
+    checkResource(rule("api", { mesos: { principal: "marathon", ...more } })).problems[0]?.reason;
+  expect(reasonOf({ pod: "api.shop" })).toContain("absolute Marathon id");
+  expect(reasonOf({ pod: "/api", name: "api" })).toContain("at most one");
 });
 
 const DB = rule("db", { mesos: { principal: "marathon", name: "db" } });

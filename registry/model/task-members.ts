@@ -15,7 +15,11 @@ import {
   readWorkload,
   titleOf,
 } from "../../agent/api/resource.ts";
-import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../agent/api/schema/constants.ts";
+import {
+  isAgentPort,
+  OUTBOUND_PORT_FIRST,
+  OUTBOUND_PORT_LAST,
+} from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { LOCATIONS_ANNOTATION, TASK_LABEL, taskName } from "../../agent/base/task-mark.ts";
@@ -28,28 +32,37 @@ const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 /** A service's endpoints must fit into one config unit, and all Workloads into one version. */
 const TASKS_PER_RULE_MAX = 1_000;
 const TASKS_MAX = 10_000;
-const WARNINGS_PER_RULE_MAX = 10;
+const PROBLEMS_PER_RULE_MAX = 10;
+
+export interface TaskReport {
+  /** The number of selected tasks that lack their identity, or the policies of a declared port. */
+  readonly unprotected: number;
+  /** Errors for those tasks, then warnings. A TaskWorkload lists a bounded number of each. */
+  readonly problems: readonly Problem[];
+}
+
+export const NO_TASK_PROBLEMS: TaskReport = { unprotected: 0, problems: [] };
 
 export interface TaskMembers {
   /** The state plus a Workload for each task that has an identity. */
   readonly state: MeshState;
   /** The Workloads that get no traffic, as `NAMESPACE/NAME`. */
   readonly unready: ReadonlySet<string>;
-  /** Why selected tasks have no identity or lack a port. */
-  readonly warnings: readonly Problem[];
+  readonly report: TaskReport;
 }
 
 /**
  * Pure. The oldest TaskWorkload that selects a task wins. A task that does not fit its host is
- * skipped with a warning.
+ * skipped with an error.
  */
 export function withTaskMembers(state: MeshState): TaskMembers {
   const rules = state.resources
     .filter(({ document }) => document.kind === "TaskWorkload")
     .sort((a, b) => (ageOf(a.document) < ageOf(b.document) ? -1 : 1));
-  if (rules.length === 0) return { state, unready: new Set(), warnings: [] };
+  if (rules.length === 0) return { state, unready: new Set(), report: NO_TASK_PROBLEMS };
   const members = new Members(state);
-  let left = state.tasks ?? [];
+  // A new task must not take the slot or the static port of one that still runs.
+  let left = (state.tasks ?? []).toSorted((a, b) => Number(!b.isPending) - Number(!a.isPending));
   const selections = rules.map((rule) => {
     const spec = readTaskWorkload(rule.document);
     const selected = left.filter((task) => selectsTask(spec, task));
@@ -58,8 +71,9 @@ export function withTaskMembers(state: MeshState): TaskMembers {
   });
   members.divideHosts(selections);
   for (const { rule, selected } of selections) members.add(rule, selected);
-  const { unready, warnings, workloads } = members;
-  return { state: { ...state, resources: [...state.resources, ...workloads] }, unready, warnings };
+  const { unready, unprotected, problems, workloads } = members;
+  const report = { unprotected, problems };
+  return { state: { ...state, resources: [...state.resources, ...workloads] }, unready, report };
 }
 
 const nameOf = ({ metadata }: ResourceDocument): string => `${metadata.namespace}/${metadata.name}`;
@@ -82,7 +96,8 @@ interface Occupied {
 class Members {
   readonly workloads: StoredResource[] = [];
   readonly unready = new Set<string>();
-  readonly warnings: Problem[] = [];
+  readonly problems: Problem[] = [];
+  unprotected = 0;
   readonly #names = new Set<string>();
   readonly #hostsAt = new Map<string, HostRecord[]>();
   readonly #occupied = new Map<string, Occupied>();
@@ -118,43 +133,48 @@ class Members {
     }
   }
 
-  add(stored: StoredResource, tasks: readonly DiscoveredTask[]): void {
-    const { document: rule } = stored;
-    const reasons = this.#names.has(nameOf(rule))
-      ? [`has the name of Workload ${nameOf(rule)}, so it has no effect: rename it`]
-      : this.#addWorkloads(stored, tasks);
-    const more = reasons.splice(WARNINGS_PER_RULE_MAX).length;
-    if (more > 0) reasons.push(`has ${more} more warnings`);
-    for (const reason of reasons)
-      this.warnings.push({ document: titleOf(rule), path: "", reason, severity: "warning" });
-  }
-
-  /** Returns the warnings. */
-  #addWorkloads({ document: rule, revision }: StoredResource, tasks: readonly DiscoveredTask[]) {
-    const reasons = tasks.length === 0 ? ["selects no task at present"] : [];
+  add({ document: rule, revision }: StoredResource, tasks: readonly DiscoveredTask[]): void {
     const addWorkload = (document: ResourceDocument): void => {
       this.#occupy(document, titleOf(rule));
       this.workloads.push({ document, revision });
     };
+    if (this.#names.has(nameOf(rule))) {
+      const reason = `has the name of Workload ${nameOf(rule)}, so it has no effect: rename it`;
+      this.#report(rule, tasks.length === 0 ? "warning" : "error", [reason]);
+      this.unprotected += tasks.length;
+      return;
+    }
     addWorkload(workloadOfTasks(rule));
     const capacity = Math.max(0, Math.min(TASKS_PER_RULE_MAX, TASKS_MAX - this.workloads.length));
-    if (tasks.length > capacity)
-      reasons.push(`selects ${tasks.length} tasks; only ${capacity} fit`);
+    const excess = Math.max(0, tasks.length - capacity);
+    const errors = excess === 0 ? [] : [`selects ${tasks.length} tasks; only ${capacity} fit`];
+    const warnings = tasks.length === 0 ? ["selects no task at present"] : [];
+    this.unprotected += excess;
     for (const task of tasks.slice(0, capacity)) {
-      const workload = this.#workloadForTask(rule, task, (why) =>
-        reasons.push(`task ${task.id} ${why}`),
-      );
+      const reasons = task.problem === undefined ? [] : [`is not protected: ${task.problem}`];
+      const workload = this.#workloadForTask(rule, task, (reason) => reasons.push(reason));
+      errors.push(...reasons.map((reason) => `task ${task.id} ${reason}`));
+      this.unprotected += Math.min(1, reasons.length);
       if (workload === undefined) continue;
       addWorkload(workload);
       if (!task.isReady) this.unready.add(nameOf(workload));
+      warnings.push(...undeclaredPorts(task, this.#portsOf(workload)));
     }
-    return reasons;
+    this.#report(rule, "error", errors);
+    this.#report(rule, "warning", [...new Set(warnings)]);
+  }
+
+  #report(rule: ResourceDocument, severity: Problem["severity"], reasons: string[]): void {
+    const more = reasons.splice(PROBLEMS_PER_RULE_MAX).length;
+    if (more > 0) reasons.push(`has ${more} more ${severity}s`);
+    for (const reason of reasons)
+      this.problems.push({ document: titleOf(rule), path: "", reason, severity });
   }
 
   #workloadForTask(
     rule: ResourceDocument,
     task: DiscoveredTask,
-    warn: (reason: string) => void,
+    reportError: (reason: string) => void,
   ): ResourceDocument | undefined {
     const { serviceAccount, workloadApi, copyLabels = [] } = readTaskWorkload(rule);
     const hosts = this.#hostsAt.get(task.address) ?? [];
@@ -165,7 +185,7 @@ class Members {
       : this.#refuse(rule, task, hosts);
     const [host] = hosts;
     if (host === undefined || refusal !== undefined) {
-      warn(`has no identity: ${refusal}`);
+      reportError(`has no identity: ${refusal}`);
       return undefined;
     }
     const { ports, processes, capacity } = this.#occupiedOn(host.name);
@@ -174,7 +194,7 @@ class Members {
     // leave its ports without policies.
     const holders = processesOf(task).flatMap((one) => processes.get(one) ?? []);
     const rival = holders.find((title) => title !== titleOf(rule));
-    if (rival !== undefined) warn(`has no identity: its container belongs to ${rival}`);
+    if (rival !== undefined) reportError(`has no identity: its container belongs to ${rival}`);
     const isShared = holders.length > 0;
     const {
       container,
@@ -198,17 +218,20 @@ class Members {
         serviceAccount,
         process: container === undefined ? { cgroups: [...cgroups] } : { container },
         ...(workloadApi === undefined ? {} : { workloadApi }),
-        services: servicesOf(rule, task, warn),
+        services: servicesOf(rule, task, reportError),
       },
     );
     // A shared port would let the task's clients reach the other app, bypassing that app's
     // policies.
-    const shared = this.#portsOf(workload).find((port) => ports.has(port));
+    const shared = this.#portsOf(workload).find((port) => ports.has(port) || isAgentPort(port));
     if (shared === undefined) {
       capacity.set(rule, (capacity.get(rule) ?? 0) - 1);
       return workload;
     }
-    warn(`has no identity: port ${shared} of host ${host.name} belongs to ${ports.get(shared)}`);
+    const holder = ports.get(shared) ?? "the agent: remove 15000-15999 from the platform's ports";
+    // Nomad schedules the successor on a static port while its predecessor shuts down.
+    if (!task.isPending || holder !== titleOf(rule))
+      reportError(`has no identity: port ${shared} of host ${host.name} belongs to ${holder}`);
     return undefined;
   }
 
@@ -277,6 +300,11 @@ class Members {
   }
 }
 
+const undeclaredPorts = ({ ports }: DiscoveredTask, declared: readonly number[]): string[] =>
+  ports
+    .filter(({ port }) => !declared.includes(port))
+    .map(({ name }) => `no policy applies to the tasks' port ${name}: add it to \`services\``);
+
 const processesOf = ({
   cgroups = [],
   container,
@@ -305,14 +333,16 @@ function declarationOf(rule: ResourceDocument): WorkloadSpec {
 function servicesOf(
   rule: ResourceDocument,
   task: DiscoveredTask,
-  warn: (reason: string) => void,
+  reportError: (reason: string) => void,
 ): NonNullable<WorkloadSpec["services"]> {
   return (readTaskWorkload(rule).services ?? []).flatMap((service) => {
     const ports = service.ports.flatMap(({ taskPort, ...port }) => {
       const found = task.ports.find(({ name }) => taskPort === undefined || name === taskPort);
       if (found !== undefined) return { ...port, targetPort: found.port };
       const known = task.ports.map(({ name }) => name).join(", ") || "none";
-      warn(`has no host port for ${service.name}:${port.port}; its host ports are: ${known}`);
+      reportError(
+        `has no host port for ${service.name}:${port.port}; its host ports are: ${known}`,
+      );
       return [];
     });
     return ports.length === 0 ? [] : { name: service.name, ports };

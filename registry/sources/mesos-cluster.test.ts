@@ -3,6 +3,9 @@ import { expect, test } from "bun:test";
 import {
   containerOf,
   EVENTS,
+  executorsOf,
+  marathonApp,
+  marathonPod,
   PROTOBUF,
   type TestCluster,
   type TestTask,
@@ -89,12 +92,12 @@ test("Marathon's labels give names, ports and protocols, and a udp,tcp port coun
   };
   const part = subscribe([{ ...API, ports, labels }]).part();
   expect(routes(part).map((one) => one.replace(`${ONE}:`, ""))).toEqual([
-    ...["dns:53/udp 31001", "dns:53 31001", "dns:80 31001", "dns:9000 31003"],
-    ...["orders:5432 31002", "orders:80 31002"],
+    ...["dns:53/udp 31001", "dns:53 31001", "dns:9000 31003", "dns:80 31001"],
+    "orders:5432 31002",
   ]);
   expect(part.services.map((one) => one.ports?.map(({ protocol }) => protocol))).toEqual([
     ["UDP", "", "", "GRPC"],
-    ["TCP", "TCP"],
+    ["TCP"],
   ]);
 });
 
@@ -148,7 +151,7 @@ test("the tasks of a pod have the cgroup of their executor, and a later status d
 
 test("a task gets traffic while it runs and is healthy, and keeps its container while it is being killed", () => {
   const checked = { ...API, hasCheck: true };
-  const { cluster, receive, part } = subscribe([]);
+  const { receive, part } = subscribe([]);
   const seen = () =>
     `${routes(part()).length} ${part().tasks.map(({ cgroups }) => cgroups.length)}`;
   receive(EVENTS.taskAdded({ ...checked, state: "TASK_STAGING" }));
@@ -161,13 +164,12 @@ test("a task gets traffic while it runs and is healthy, and keeps its container 
     [false, "0 1"],
     [true, "1 1"],
   ] as const) {
-    cluster.applyPoll([taskOf({ ...checked, healthy })]);
+    receive(EVENTS.taskUpdated({ ...checked, healthy }));
     expect(seen()).toBe(expected);
   }
   receive(EVENTS.taskUpdated({ ...checked, state: "TASK_KILLING" }));
   expect(seen()).toBe("0 1");
   receive(EVENTS.taskUpdated({ ...checked, state: "TASK_KILLED" }));
-  cluster.applyPoll([taskOf({ ...checked, healthy: true })]); // A poll response that is older than the event stream.
   expect(seen()).toBe("0 ");
 });
 
@@ -218,3 +220,123 @@ test("a source can be limited to frameworks, and one malformed task does not aff
     notes: ["1 tasks could not be parsed"],
   });
 });
+
+const [WEB, WORKER] = marathonPod(
+  "/shop/web",
+  [
+    { name: "api", agent: ONE, ports: [{ number: 31_001, name: "http" }], labels: { app: "x" } },
+    { name: "worker", agent: ONE, ports: [{ number: 31_002, name: "admin" }] },
+  ],
+  { app: "web" },
+) as [TestTask, TestTask];
+
+test("a pod is one task with its executor's ports and labels, in any order of its containers", () => {
+  const part = subscribe([WORKER, WEB]).part();
+  expect(part).toEqual(subscribe([WEB, WORKER]).part());
+  expect(part.tasks).toMatchObject([
+    { labels: { app: "web" }, ports: [{ port: 31_001 }, { port: 31_002 }] },
+  ]);
+  expect(routes(part)).toEqual([`web-shop:80 ${ONE}:31001`]);
+});
+
+test("a pod stays ready when a container finishes, and keeps its ports until the last one ends", () => {
+  for (const [state, isReady] of [
+    ["TASK_FINISHED", true],
+    ["TASK_KILLED", false],
+  ] as const) {
+    const { receive, part } = subscribe([WEB, WORKER]);
+    receive(EVENTS.taskUpdated({ ...WORKER, state }));
+    expect(part().tasks).toMatchObject([{ isReady, ports: [{ name: "http" }, { name: "admin" }] }]);
+    receive(EVENTS.taskUpdated({ ...WEB, state }));
+    expect(part().tasks).toEqual([]);
+  }
+});
+
+test("a pod keeps its stored state until its executor is read, and a hidden executor is a problem", () => {
+  const stored = subscribe([WEB]).part();
+  const { cluster, receive, part } = subscribe([]);
+  receive(EVENTS.taskAdded(WEB));
+  expect([part().tasks, part(stored).tasks]).toEqual([[], stored.tasks]);
+  const tasks = cluster.awaitingExecutor;
+  cluster.applyExecutors(
+    tasks,
+    executorsOf([
+      { ...WEB, principal: "intruder" },
+      { ...WEB, agent: TWO },
+    ]).executors,
+  );
+  expect(part().tasks).toMatchObject([
+    { ports: [], problem: expect.stringContaining("view_executors") },
+  ]);
+  cluster.applyExecutors(tasks, executorsOf([WEB]).executors);
+  expect([part(), cluster.awaitingExecutor]).toEqual([stored, []]);
+});
+
+test("no app or pod can choose a name that selects another path", () => {
+  const uuid = containerOf("any");
+  const namesOf = (task: TestTask) => {
+    const {
+      frameworkId: _,
+      principal: __,
+      ...names
+    } = subscribe([task]).part().tasks[0]?.facts ?? {};
+    return names;
+  };
+  for (const task of [marathonApp("/shop/api", API), { ...API, id: `shop_api.${uuid}` }])
+    expect(namesOf(task)).toEqual({ app: "/shop/api", name: "api.shop" });
+  expect(namesOf(WEB)).toEqual({ pod: "/shop/web" });
+  for (const app of ["/api.shop", `/shop/api.instance-${uuid}`, `/shop/api.${uuid}/x`])
+    expect(namesOf(marathonApp(app, API))).toEqual({ app });
+});
+
+const CUSTOM = { ...API, id: "a", executor: { executor_id: { value: "marathon-a" } } };
+
+test("a custom executor cannot claim the container of one of Mesos' own executors", () => {
+  const containerId = { value: containerOf(API.id) };
+  expect(subscribe([{ ...CUSTOM, containerId }, API]).part().tasks).toMatchObject([
+    { cgroups: [], problem: expect.stringContaining("foreign container") },
+    { cgroups: [`mesos/${containerId.value}`] },
+  ]);
+});
+
+test("only a custom executor that causes no health events needs snapshots", () => {
+  const needs = (task: TestTask) => subscribe([{ ...task, hasCheck: true }]).cluster.needsSnapshot;
+  expect([API, WEB, { ...CUSTOM, healthy: true }, CUSTOM].map(needs)).toEqual([
+    false,
+    false,
+    false,
+    true,
+  ]);
+});
+
+test("a port without network-scope is at the container's address, unless its executor maps it", () => {
+  const routesWith = (port_mappings: object[]) => {
+    const container = { type: "MESOS", network_infos: [{ name: "dcos", port_mappings }] };
+    const executor = { ...WEB.executor, container };
+    return routes(
+      subscribe([{ ...WEB, ports: [{ number: 80 }], containerIp: "9.0.0.7", executor }]).part(),
+    );
+  };
+  expect(routesWith([])).toEqual(["web-shop:80 9.0.0.7:80"]);
+  expect(routesWith([{ host_port: 31_001, container_port: 80 }])).toEqual([
+    `web-shop:80 ${ONE}:31001`,
+  ]);
+});
+
+test.each([
+  [
+    { VIP_0: "/a:1", "VIP_d8c37956-f5e8": "b:2", vip: "/c/d:3" },
+    {},
+    ["api-shop:80 1025", "a:1 1025", "b:2 1025", "c-d:3 1025"],
+  ],
+  [{}, { vip_port1: "tcp://a:1", VIP_PORT0: "udp://b:2" }, ["api-shop:80 1025", "a:1 1026"]],
+  [{}, { vip_port1: "tcp://api.shop:80" }, ["api-shop:80 1026"]],
+  [{ VIP_0: "1.2.3.4:80", VIP_1: "fd01::a:80", VIP_2: "/a:0" }, {}, ["api-shop:80 1025"]],
+])(
+  "the port labels %j and the task labels %j give the VIPs of DC/OS",
+  (ofPort, labels, expected) => {
+    const ports = [{ number: 1025, labels: ofPort }, { number: 1026 }];
+    const found = routes(subscribe([{ ...API, ports, labels }]).part());
+    expect(found.map((route) => route.replace(`${ONE}:`, ""))).toEqual(expected);
+  },
+);

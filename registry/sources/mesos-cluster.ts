@@ -6,9 +6,11 @@ import {
   type MesosEvent,
   type MesosStatus,
   type MesosTask,
+  mesosExecutor,
   mesosTask,
+  type TrackedTask,
 } from "./mesos-messages.ts";
-import { foundTask, mesosTaskId, type TrackedTask } from "./mesos-task.ts";
+import { foundTask, hasCustomExecutor, isInPod, rootContainerOf } from "./mesos-task.ts";
 import type { Part } from "./source.ts";
 import { type FoundTask, partOfTasks, storedTasks } from "./task-services.ts";
 
@@ -26,7 +28,10 @@ export interface ClusterConfig {
 
 export class MesosCluster {
   readonly #config: ClusterConfig;
+  /** A pod's ended tasks stay until all have ended, so that its ports keep their order. */
   readonly #tasks = new Map<string, TrackedTask>();
+  /** Tasks that were added since the last list of executors. No event describes an executor. */
+  readonly #awaitingExecutor = new Set<TrackedTask>();
   /** Addresses by agent id. */
   readonly #agents = new Map<string, string>();
   /** Principals by framework id. */
@@ -44,20 +49,22 @@ export class MesosCluster {
     this.#config = config;
   }
 
-  /** True while only a new snapshot can complete the view: the master sends no event when it gives up on a recovered agent. */
+  /**
+   * True while only a new snapshot can complete the view. The master sends no event when it gives up
+   * on a recovered agent, or for a health update that lacks its reason (Master::updateTask).
+   */
   get needsSnapshot(): boolean {
-    return this.#recovered.size > 0 || this.#isBehind;
+    const mayBeStale = (task: TrackedTask): boolean =>
+      task.state === "TASK_RUNNING" &&
+      hasCustomExecutor(task) &&
+      !task.hasHealthEvents &&
+      (task.info.health_check ?? task.isHealthy) !== undefined;
+    return this.#recovered.size > 0 || this.#isBehind || this.#tasks.values().some(mayBeStale);
   }
 
-  /** The master sends TASK_UPDATED only for a new state. A change of health within TASK_RUNNING has to be polled. */
-  get needsPoll(): boolean {
-    return [...this.#tasks.values()].some(
-      ({ state, info, container, isHealthy }) =>
-        state === "TASK_RUNNING" &&
-        // Masters before 1.8 do not show `health_check`, so every task with a discovery info may have one.
-        ((info.health_check ?? info.discovery ?? isHealthy) !== undefined ||
-          container === undefined),
-    );
+  /** The tasks for which the caller must request GET_EXECUTORS, and then call applyExecutors(). */
+  get awaitingExecutor(): readonly TrackedTask[] {
+    return [...this.#awaitingExecutor];
   }
 
   /** Applies an event. Throws if the cluster exceeds ENTRIES_MAX. */
@@ -76,15 +83,18 @@ export class MesosCluster {
   }
 
   /**
-   * Applies a GET_TASKS response. It may be older than the stream, so it adds no task and changes
-   * no state.
+   * Applies a list of executors to the tasks that were known before it was requested. A later task
+   * may reuse an executor's id with other ports.
    */
-  applyPoll(tasks: readonly unknown[]): void {
-    for (const value of tasks) {
-      const info = mesosTask.safeParse(value).data;
-      const tracked = info && this.#tasks.get(idOf(info));
-      if (info === undefined || tracked?.state !== info.state) continue;
-      for (const status of info.statuses) applyStatus(tracked, status);
+  applyExecutors(tasks: readonly TrackedTask[], listed: readonly unknown[]): void {
+    const executors = new Map(
+      listed
+        .flatMap((value) => mesosExecutor.safeParse(value).data ?? [])
+        .map(({ agent_id, executor_info: info }) => [executorKey({ ...info, agent_id }), info]),
+    );
+    for (const task of tasks) {
+      task.executor = executors.get(executorKey(task.info));
+      this.#awaitingExecutor.delete(task);
     }
   }
 
@@ -93,19 +103,26 @@ export class MesosCluster {
     const { namespace, cgroupRoot, principals } = this.#config;
     const found: FoundTask[] = [];
     const notes = this.#unreadable === 0 ? [] : [`${this.#unreadable} tasks could not be parsed`];
-    /** Tasks that arrived before their agent or framework. */
-    const early = new Set<string>();
-    for (const [id, tracked] of this.#tasks) {
-      const { agent_id: agent, framework_id: framework } = tracked.info;
+    const tasks = [...this.#tasks.values()];
+    const builtInContainers = new Set(
+      tasks.filter((task) => !hasCustomExecutor(task)).map(rootContainerOf),
+    );
+    const groups = Map.groupBy(tasks, ({ groupId }) => groupId);
+    /** Tasks that arrived before their agent, framework or executor. */
+    const early = new Set(this.awaitingExecutor.map(({ groupId }) => groupId));
+    for (const [id, group] of groups) {
+      const { agent_id: agent, framework_id: framework } = (group[0] as TrackedTask).info;
       const address = this.#agents.get(agent.value);
       const principal = this.#frameworks.get(framework.value);
       if (address === undefined || !this.#frameworks.has(framework.value)) early.add(id);
-      else if (principals?.includes(principal ?? "") !== false)
-        found.push(foundTask(tracked, { address, principal, namespace, cgroupRoot }));
+      else if (!early.has(id) && principals?.includes(principal ?? "") !== false)
+        found.push(
+          foundTask(group, { address, principal, namespace, cgroupRoot, builtInContainers }),
+        );
     }
     const retained = storedTasks(
       stored,
-      ({ id, node }) => early.has(id) || (this.#recovered.has(node) && !this.#tasks.has(id)),
+      ({ id, node }) => early.has(id) || (this.#recovered.has(node) && !groups.has(id)),
     );
     if (this.#recovered.size > 0)
       notes.push(`${this.#recovered.size} agents have not registered with the new leader yet`);
@@ -120,6 +137,7 @@ export class MesosCluster {
     for (const { framework_info: info } of state.get_frameworks?.frameworks ?? [])
       this.#frameworks.set(info.id.value, info.principal);
     for (const task of state.get_tasks?.tasks ?? []) this.#addTask(task);
+    this.applyExecutors(this.awaitingExecutor, state.get_executors?.executors ?? []);
   }
 
   /** The pid is `slave(1)@ADDRESS:PORT`. The host name may be one that only the cluster resolves. */
@@ -133,21 +151,28 @@ export class MesosCluster {
     const info = mesosTask.safeParse(value).data;
     if (info === undefined) this.#unreadable++;
     if (info === undefined || !ALIVE.includes(info.state)) return;
-    const tracked = { info, state: info.state, isHealthy: undefined, container: undefined };
+    const id = taskKey(info);
+    const tracked = { info, state: info.state, groupId: isInPod(info) ? executorKey(info) : id };
     for (const status of info.statuses) applyStatus(tracked, status);
-    this.#tasks.set(idOf(info), tracked);
+    this.#tasks.set(id, tracked);
+    if (info.executor_id !== undefined) this.#awaitingExecutor.add(tracked);
   }
 
   /** `state` is the latest; the status beside it can be older. */
   #update({ framework_id, status, state }: NonNullable<MesosEvent["task_updated"]>): void {
-    const id = mesosTaskId(framework_id.value, status.task_id.value);
-    const tracked = this.#tasks.get(id);
-    if (!ALIVE.includes(state)) this.#tasks.delete(id);
-    else if (tracked === undefined) this.#isBehind = true;
-    else {
-      tracked.state = state;
-      applyStatus(tracked, status);
+    const tracked = this.#tasks.get(taskKey({ framework_id, task_id: status.task_id }));
+    if (tracked === undefined) {
+      this.#isBehind ||= ALIVE.includes(state);
+      return;
     }
+    tracked.state = state;
+    applyStatus(tracked, status);
+    if (ALIVE.includes(state)) return;
+    const group = isInPod(tracked.info)
+      ? [...this.#tasks.values()].filter(({ groupId }) => groupId === tracked.groupId)
+      : [tracked];
+    if (!group.some((task) => ALIVE.includes(task.state)))
+      for (const { info } of group) this.#tasks.delete(taskKey(info));
   }
 
   #remove(agent: string | undefined, framework: string | undefined): void {
@@ -161,10 +186,18 @@ export class MesosCluster {
   }
 }
 
-const idOf = (info: MesosTask): string => mesosTaskId(info.framework_id.value, info.task_id.value);
+/** Task ids are unique only within a framework. Mesos allows no slash in an id. */
+const taskKey = ({ framework_id, task_id }: Pick<MesosTask, "framework_id" | "task_id">): string =>
+  `${framework_id.value}/${task_id.value}`;
 
-function applyStatus(tracked: TrackedTask, { healthy, container_status }: MesosStatus): void {
+/** Executor ids are unique only within a framework on one agent. */
+const executorKey = (of: Pick<MesosTask, "framework_id" | "agent_id" | "executor_id">): string =>
+  `${of.framework_id.value}/${of.agent_id.value}/${of.executor_id?.value}`;
+
+function applyStatus(tracked: TrackedTask, status: MesosStatus): void {
+  const { healthy, reason, container_status } = status;
   tracked.isHealthy = healthy ?? tracked.isHealthy;
+  tracked.hasHealthEvents ||= reason === "REASON_TASK_HEALTH_CHECK_STATUS_UPDATED";
   // The first container id is retained, so that an executor cannot move its identity to another
   // container later.
   const first = tracked.container?.container_id;

@@ -1,6 +1,6 @@
 // Schemas for the fields that we read from the JSON of Mesos' operator API v1
 // (include/mesos/v1/mesos.proto and master/master.proto). Unknown fields are ignored, and Mesos
-// omits empty lists.
+// omits most empty lists.
 import * as z from "zod";
 
 const id = z.object({ value: z.string().max(512) });
@@ -8,7 +8,9 @@ const listOf = <T extends z.ZodType>(item: T) => z.array(item).default([]);
 const labels = z
   .object({ labels: listOf(z.object({ key: z.string(), value: z.string().default("") })) })
   .optional();
-const mappings = listOf(z.object({ host_port: z.number(), container_port: z.number() }));
+const mappings = listOf(
+  z.object({ host_port: z.number(), container_port: z.number(), protocol: z.string().optional() }),
+);
 
 export interface ContainerId {
   readonly value: string;
@@ -23,6 +25,7 @@ const containerId: z.ZodType<ContainerId> = z.object({
 
 const status = z.object({
   task_id: id,
+  reason: z.string().optional(),
   healthy: z.boolean().optional(),
   container_status: z
     .object({
@@ -30,6 +33,7 @@ const status = z.object({
       network_infos: listOf(
         z.object({
           name: z.string().optional(),
+          port_mappings: mappings,
           ip_addresses: listOf(z.object({ ip_address: z.string().optional() })),
         }),
       ),
@@ -38,16 +42,38 @@ const status = z.object({
 });
 
 const range = z.object({ begin: z.coerce.number(), end: z.coerce.number() });
+const resources = listOf(
+  z.object({ name: z.string(), ranges: z.object({ range: listOf(range) }).optional() }),
+);
+const container = z
+  .object({
+    type: z.string(),
+    docker: z.object({ network: z.string().optional(), port_mappings: mappings }).optional(),
+    network_infos: listOf(z.object({ name: z.string().optional(), port_mappings: mappings })),
+  })
+  .optional();
+
+export const mesosExecutor = z.object({
+  agent_id: id,
+  executor_info: z.object({
+    executor_id: id,
+    framework_id: id,
+    type: z.string().optional(),
+    resources,
+    labels,
+    container,
+  }),
+});
 
 export const mesosTask = z.object({
   name: z.string(),
   task_id: id,
   framework_id: id,
   agent_id: id,
+  /** Absent: Mesos' command or Docker executor runs it. */
+  executor_id: id.optional(),
   state: z.string(),
-  resources: listOf(
-    z.object({ name: z.string(), ranges: z.object({ range: listOf(range) }).optional() }),
-  ),
+  resources,
   statuses: listOf(status),
   labels,
   discovery: z
@@ -69,13 +95,7 @@ export const mesosTask = z.object({
         .optional(),
     })
     .optional(),
-  container: z
-    .object({
-      type: z.string(),
-      docker: z.object({ network: z.string().optional(), port_mappings: mappings }).optional(),
-      network_infos: listOf(z.object({ port_mappings: mappings })),
-    })
-    .optional(),
+  container,
   health_check: z.object({}).optional(),
 });
 
@@ -84,7 +104,8 @@ const agent = z.object({
   pid: z.string().optional(),
 });
 const framework = z.object({ framework_info: z.object({ id, principal: z.string().optional() }) });
-/** Each task is parsed separately, so that one malformed task does not reject the others. */
+/** Each task and executor is parsed separately, so that a malformed one does not reject the others. */
+const executors = z.object({ executors: listOf(z.unknown()) });
 const tasks = z.object({ tasks: listOf(z.unknown()) });
 
 export const mesosEvent = z.object({
@@ -93,6 +114,7 @@ export const mesosEvent = z.object({
     .object({
       get_state: z.object({
         get_tasks: tasks.optional(),
+        get_executors: executors.optional(),
         get_frameworks: z.object({ frameworks: listOf(framework) }).optional(),
         get_agents: z
           .object({ agents: listOf(agent), recovered_agents: listOf(z.object({ id })) })
@@ -110,13 +132,32 @@ export const mesosEvent = z.object({
   framework_removed: framework.optional(),
 });
 
-export const tasksResponse = z.object({
-  type: z.literal("GET_TASKS"),
-  get_tasks: tasks.optional(),
+export const executorsResponse = z.object({
+  type: z.literal("GET_EXECUTORS"),
+  get_executors: executors.optional(),
 });
 
 export type MesosEvent = z.infer<typeof mesosEvent>;
 export type MesosTask = z.infer<typeof mesosTask>;
 export type MesosStatus = z.infer<typeof status>;
 export type MesosAgent = z.infer<typeof agent>;
-export type MesosLabels = z.infer<typeof labels>;
+export type MesosResources = z.infer<typeof resources>;
+
+/**
+ * A task with the latest values from its statuses. A status that lacks a field does not erase it.
+ */
+export interface TrackedTask {
+  readonly info: MesosTask;
+  /** The id of its discovered task, which the tasks of one pod share. */
+  readonly groupId: string;
+  state: string;
+  isHealthy?: boolean | undefined;
+  /** Its executor gives health updates the reason for which the master sends an event. */
+  hasHealthEvents?: boolean;
+  container?: MesosStatus["container_status"];
+  /** Absent: it has no `executor_id`, or the master has not shown that executor. */
+  executor?: z.infer<typeof mesosExecutor>["executor_info"] | undefined;
+}
+
+export const pairsOf = (given: z.infer<typeof labels>): (readonly [string, string])[] =>
+  (given?.labels ?? []).map(({ key, value }) => [key, value]);

@@ -1,31 +1,24 @@
-// Converts one Mesos task to a discovered task: its ports, labels, readiness and container. Pure.
-// Follows Marathon's conventions: app labels are the task's labels, and the port labels
-// `network-scope`, `network-name` and `VIP_n` are on the discovery ports.
+// Converts a Mesos task, or all tasks of one Marathon pod, to a discovered task. Pure. The names and
+// ids follow Marathon's TaskBuilder.scala, TaskGroupBuilder.scala and Task.scala. See ADR 143.
 import { isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
-import type { ContainerId, MesosLabels, MesosStatus, MesosTask } from "./mesos-messages.ts";
+import { type ContainerId, type MesosTask, pairsOf, type TrackedTask } from "./mesos-messages.ts";
+import { type MesosPort, portsOf } from "./mesos-ports.ts";
 import type { Task } from "./source.ts";
 import {
   type FoundTask,
   offersOf,
-  PORT_LABEL,
   PORTS_PER_TASK_MAX,
-  PROTOCOL_LABEL,
-  portOf,
   SERVICE_LABEL,
   serviceName,
   type TaskPort,
   validLabels,
+  withDefaultPort,
 } from "./task-services.ts";
 
-/**
- * A task with the latest values from its statuses. A status that lacks a field does not erase it.
- */
-export interface TrackedTask {
-  readonly info: MesosTask;
-  state: string;
-  isHealthy: boolean | undefined;
-  container: MesosStatus["container_status"];
-}
+const UUID = "[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}";
+const CONTAINER_ID = new RegExp(`^${UUID}$`);
+/** The part of a Marathon task id after the path of its app or pod. */
+const INSTANCE_SUFFIX = new RegExp(`^\\.(?:instance-|marathon-)?${UUID}(?:\\.|$)`);
 
 export interface TaskContext {
   /** The address of the task's Mesos agent. */
@@ -33,124 +26,109 @@ export interface TaskContext {
   readonly principal: string | undefined;
   readonly namespace: string;
   readonly cgroupRoot: string;
+  /** The container ids that Mesos' own executors reported. */
+  readonly builtInContainers: ReadonlySet<string | undefined>;
 }
 
-/** Task ids are unique only within a framework. */
-export const mesosTaskId = (framework: string, task: string): string => `${framework}/${task}`;
-
-export function foundTask(tracked: TrackedTask, context: TaskContext): FoundTask {
-  const { info, state, isHealthy } = tracked;
-  const { discovery, name } = info;
+/** `group` has one task, or the tasks of one pod in any order. It is never empty. */
+export function foundTask(group: readonly TrackedTask[], context: TaskContext): FoundTask {
+  const { address, principal, namespace } = context;
+  // A snapshot lists tasks in no fixed order.
+  const members = group.toSorted((a, b) => (a.info.name < b.info.name ? -1 : 1));
+  const { info, executor, groupId } = members[0] as TrackedTask;
   const frameworkId = info.framework_id.value;
-  const version = discovery?.version === undefined ? [] : [["version", discovery.version] as const];
-  const labels = new Map([...version, ...pairsOf(discovery?.labels), ...pairsOf(info.labels)]);
-  const ports = portsOf(tracked, labels, context.address);
-  const { principal, namespace } = context;
+  const labels = new Map([
+    ...members.flatMap((member) => labelsOf(member.info)),
+    ...(isInPod(info) ? pairsOf(executor?.labels) : []),
+  ]);
+  const ports = portsOf(members, labels, address);
+  const allocated = ports.filter(({ isAllocated }) => isAllocated);
+  const unfinished = members.filter(({ state }) => state !== "TASK_FINISHED");
   const task: Task = {
-    id: mesosTaskId(frameworkId, info.task_id.value),
+    id: groupId,
     node: info.agent_id.value,
-    address: context.address,
-    facts: {
-      frameworkId,
-      name: name.slice(0, 512),
-      ...(principal === undefined ? {} : { principal }),
-    },
+    address,
+    facts: { frameworkId, ...namesOf(info), ...(principal === undefined ? {} : { principal }) },
     labels: validLabels(labels),
-    isReady: state === "TASK_RUNNING" && (isHealthy ?? info.health_check === undefined),
-    ports: hostPortsOf(info, ports),
-    ...processOf(tracked, context.cgroupRoot),
+    isReady: unfinished.every(isReady),
+    ports: [...new Map(allocated.map(({ name, port }) => [port, { name, port }])).values()],
+    ...processOf(members, context),
+    ...(isInPod(info) && executor === undefined
+      ? { problem: "the master does not show its executor: check the ACL view_executors" }
+      : {}),
   };
-  const named = labels.get(SERVICE_LABEL);
-  const byService = Map.groupBy(ports, ({ vip }) => vip ?? named ?? discovery?.name);
-  const offers = [...byService].flatMap(([service, own]) =>
-    service === undefined
-      ? []
-      : offersOf(task, own, {
-          service: serviceName(service),
-          namespace,
-          owner: principal ?? frameworkId,
-        }),
+  const services = servicesOf(labels.get(SERVICE_LABEL) ?? info.discovery?.name, ports);
+  const offers = [...services].flatMap(([service, own]) =>
+    offersOf(task, own, { service, namespace, owner: principal ?? frameworkId }),
   );
   return { task, offers };
 }
 
-const pairsOf = (given: MesosLabels): (readonly [string, string])[] =>
-  (given?.labels ?? []).map(({ key, value }) => [key, value]);
+/** Marathon generates executor ids. That of an app with a custom executor begins with `marathon-`. */
+export const isInPod = ({ executor_id }: MesosTask): boolean =>
+  executor_id?.value.startsWith("instance-") === true;
 
-interface MesosPort extends TaskPort {
-  readonly isOfHost: boolean;
-  /** The service that a `VIP_n` label names. */
-  readonly vip: string | undefined;
+/** True if the task's author may have written the program that reports its status. */
+export const hasCustomExecutor = ({ info, executor }: TrackedTask): boolean =>
+  info.executor_id !== undefined && executor?.type !== "DEFAULT";
+
+/** The id of the outermost container, which is the executor's. Undefined: not reported yet. */
+export function rootContainerOf({ container }: TrackedTask): string | undefined {
+  let id: ContainerId | undefined = container?.container_id;
+  while (id?.parent !== undefined) id = id.parent;
+  return id?.value;
 }
 
-const allocatedRanges = ({ resources }: MesosTask) =>
-  resources.flatMap(({ name, ranges }) => (name === "ports" ? (ranges?.range ?? []) : []));
+const isReady = ({ state, isHealthy, info }: TrackedTask): boolean =>
+  state === "TASK_RUNNING" && (isHealthy ?? info.health_check === undefined);
 
-/** The ports of the discovery info, or else the allocated ones. */
-function listedPorts(info: MesosTask) {
-  const listed = info.discovery?.ports?.ports ?? [];
-  const allocated = allocatedRanges(info).flatMap(({ begin, end }) =>
-    Array.from({ length: Math.min(end - begin + 1, PORTS_PER_TASK_MAX) }, (_, i) => begin + i),
-  );
-  const all: typeof listed = listed.length > 0 ? listed : allocated.map((number) => ({ number }));
-  return all.filter(({ number }) => portOf(`${number}`) !== undefined).slice(0, PORTS_PER_TASK_MAX);
-}
+const labelsOf = ({ discovery, labels }: MesosTask) => [
+  ...(discovery?.version === undefined ? [] : [["version", discovery.version] as const]),
+  ...pairsOf(discovery?.labels),
+  ...pairsOf(labels),
+];
 
-function portsOf(
-  { info, container }: TrackedTask,
-  labels: ReadonlyMap<string, string>,
-  agentAddress: string,
-): MesosPort[] {
-  const listed = listedPorts(info);
-  // Marathon lists a `udp,tcp` port twice, and its labels count it once.
-  const numbers = [...new Set(listed.map(({ number }) => number))];
-  const mappings = [
-    ...(info.container?.docker?.port_mappings ?? []),
-    ...(info.container?.network_infos.flatMap((one) => one.port_mappings) ?? []),
-  ];
-  return listed.flatMap(({ number: port, name: given, protocol: transport, labels: ofPort }) => {
-    const own = new Map(pairsOf(ofPort));
-    const index = numbers.indexOf(port);
-    const name = given?.slice(0, 63) || `port${index}`;
-    const setting = (key: string) =>
-      own.get(key) ?? labels.get(`${key}.${name}`) ?? (index === 0 ? labels.get(key) : undefined);
-    const isOfHost = own.get("network-scope") !== "container";
-    const address = isOfHost ? agentAddress : addressIn(container, own.get("network-name"));
-    if (address === undefined) return [];
-    const vip = [...own].find(([key]) => /^VIP_\d+$/.test(key))?.[1];
-    const [, vipName, vipPort] = /^\/?([a-z][^:]*):(\d+)$/i.exec(vip ?? "") ?? [];
-    const inner = mappings.find((one) => one.host_port === port)?.container_port;
-    return {
-      name,
-      address,
-      port,
-      isOfHost,
-      vip: vipName,
-      wanted:
-        portOf(setting(PORT_LABEL)) ?? portOf(vipPort) ?? portOf(inner === port ? "" : `${inner}`),
-      protocol: setting(PROTOCOL_LABEL) ?? labels.get(`HAPROXY_${index}_MODE`),
-      isUdp: transport?.toLowerCase() === "udp",
-    };
-  });
-}
-
-function addressIn(container: TrackedTask["container"], network: string | undefined) {
-  const networks = container?.network_infos ?? [];
-  const found = networks.find(({ name }) => name === network) ?? networks[0];
-  return found?.ip_addresses[0]?.ip_address;
+/**
+ * Marathon authorizes by path, so each selectable name must belong to exactly one path. Two task
+ * names do not: that of a pod's container, and that of /api.shop, which /shop/api has too.
+ */
+function namesOf(info: MesosTask): Task["facts"] {
+  const path = marathonPathOf(info);
+  if (isInPod(info)) return path === undefined ? {} : { pod: path };
+  const name = info.name.slice(0, 512);
+  if (path === undefined) return { name };
+  return path.includes(".") ? { app: path } : { app: path, name };
 }
 
 /**
- * Only allocated ports count. A framework can write any number into its discovery info, but the
- * master checks `resources`.
+ * A task id of /shop/api begins with `shop_api`, and its discovery name is `api.shop`. That name's
+ * length marks the end of the path, because a path can imitate the rest of an id.
  */
-function hostPortsOf(info: MesosTask, ports: readonly MesosPort[]): Task["ports"] {
-  const ranges = allocatedRanges(info);
-  const allocated = ports.filter(
-    ({ isOfHost, port }) =>
-      isOfHost && ranges.some(({ begin, end }) => begin <= port && port <= end),
+function marathonPathOf({ task_id: { value: id }, discovery }: MesosTask): string | undefined {
+  const name = discovery?.name ?? "";
+  const segments = id.slice(0, name.length).split("_");
+  const isMarathon =
+    segments.toReversed().join(".") === name && INSTANCE_SUFFIX.test(id.slice(name.length));
+  return isMarathon ? `/${segments.join("/")}` : undefined;
+}
+
+/**
+ * Ports by service name. The task's own service has all ports, and each VIP adds one port to the
+ * service that it names. If that is the task's own service, the VIP keeps its number.
+ */
+function servicesOf(own: string | undefined, ports: readonly MesosPort[]): Map<string, TaskPort[]> {
+  const vips = ports
+    .flatMap((port) => port.vips.map((vip) => ({ ...port, ...vip })))
+    .slice(0, PORTS_PER_TASK_MAX);
+  const services: Map<string, TaskPort[]> = Map.groupBy(vips, ({ service }) => service);
+  if (own === undefined) return services;
+  const claimed = services.get(serviceName(own)) ?? [];
+  const unclaimed = withDefaultPort(ports).filter(
+    ({ servicePort, isUdp }) =>
+      !claimed.some((vip) => vip.servicePort === servicePort && vip.isUdp === isUdp),
   );
-  return [...new Map(allocated.map(({ name, port }) => [port, { name, port }])).values()];
+  services.delete(serviceName(own));
+  return new Map([[serviceName(own), [...unclaimed, ...claimed]], ...services]);
 }
 
 /**
@@ -159,15 +137,20 @@ function hostPortsOf(info: MesosTask, ports: readonly MesosPort[]): Task["ports"
  * docker.cpp).
  */
 function processOf(
-  { info, container }: TrackedTask,
-  cgroupRoot: string,
-): Pick<Task, "cgroups" | "container"> {
-  let id: ContainerId | undefined = container?.container_id;
-  while (id?.parent !== undefined) id = id.parent;
-  // Mesos agents generate UUIDs. An executor could report another id, such as `agent`, which is the
-  // cgroup of the Mesos agent itself.
-  if (id === undefined || !/^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$/.test(id.value))
-    return { cgroups: [] };
-  if (info.container?.type === "DOCKER") return { cgroups: [], container: `mesos-${id.value}` };
-  return { cgroups: [`${cgroupRoot}/${id.value}`].filter(isCgroupPath) };
+  members: readonly TrackedTask[],
+  { cgroupRoot, builtInContainers }: TaskContext,
+): Pick<Task, "cgroups" | "container" | "isPending" | "problem"> {
+  const started = members.find((member) => rootContainerOf(member) !== undefined);
+  if (started === undefined)
+    return members.some(({ state }) => state === "TASK_RUNNING")
+      ? { cgroups: [], problem: "Mesos reports no container for it: check the Mesos agent's log" }
+      : { cgroups: [], isPending: true };
+  const id = rootContainerOf(started) ?? "";
+  // Mesos agents generate UUIDs, but pass on the id that an executor reports. That could be `agent`,
+  // the cgroup of the Mesos agent itself.
+  if (!CONTAINER_ID.test(id) || (hasCustomExecutor(started) && builtInContainers.has(id)))
+    return { cgroups: [], problem: "its executor reports a foreign container: fix the executor" };
+  const { type } = started.executor?.container ?? started.info.container ?? {};
+  if (type === "DOCKER") return { cgroups: [], container: `mesos-${id}` };
+  return { cgroups: [`${cgroupRoot}/${id}`].filter(isCgroupPath) };
 }

@@ -1,14 +1,14 @@
 // Discovery source for Mesos. Subscribes to the leading master with SUBSCRIBE of the operator API
 // v1 (https://mesos.apache.org/documentation/latest/operator-http-api/). Each subscription starts
 // with a complete snapshot.
-import { durationMs } from "../../agent/api/schema/duration.ts";
 import { MesosCluster } from "./mesos-cluster.ts";
-import { mesosEvent, tasksResponse } from "./mesos-messages.ts";
+import { executorsResponse, mesosEvent } from "./mesos-messages.ts";
 import {
   type Call,
   PlatformClient,
   type PlatformResponse,
   parseResponse,
+  RESPONSE_BYTES_MAX,
   readCredential,
   unexpected,
 } from "./platform-client.ts";
@@ -20,6 +20,8 @@ import type { MesosConfig } from "./sources-file.ts";
 const REDIRECTS_MAX = 3;
 const HEARTBEAT_DEFAULT_SECONDS = 15;
 const HEARTBEATS_MISSED_MAX = 3;
+/** New tasks are batched for this long before their executors are requested. */
+const EXECUTORS_GAP_MS = 100;
 /** A view that needs a new snapshot gets one after this long. */
 export const SNAPSHOT_AFTER_MS = 60_000;
 
@@ -61,7 +63,7 @@ export class MesosSource implements Source {
     });
     const read = async (): Promise<void> => {
       let isFirst = true;
-      for await (const record of readRecords(response.chunks)) {
+      for await (const record of readRecords(response.chunks, RESPONSE_BYTES_MAX)) {
         const event = parseResponse(url, record, mesosEvent);
         if (isFirst !== (event.subscribed !== undefined))
           throw unexpected(url, "SUBSCRIBED must be the first event, and only the first");
@@ -75,22 +77,26 @@ export class MesosSource implements Source {
       }
       throw new SourceFailure(`${url.origin} ended the subscription`, "check the master's log");
     };
-    await Promise.race([read(), this.#poll(url, cluster, report, signal)]);
+    await Promise.race([read(), this.#complete(url, cluster, report, signal)]);
   }
 
-  async #poll(url: URL, cluster: MesosCluster, report: () => void, signal: AbortSignal) {
+  /** Reads the executors of new tasks. Resolves when the view needs a new snapshot. */
+  async #complete(url: URL, cluster: MesosCluster, report: () => void, signal: AbortSignal) {
     const { clock, timers } = this.#deps;
-    const startedMs = clock.nowMs();
-    for (;;) {
-      await pause(timers, durationMs(this.#config.healthInterval ?? "5s"), signal);
-      const isOld = clock.nowMs() - startedMs >= SNAPSHOT_AFTER_MS;
-      if (signal.aborted || (isOld && cluster.needsSnapshot)) return;
-      if (!cluster.needsPoll) continue;
-      const call = { signal, body: { type: "GET_TASKS" } };
-      const { value } = await this.#client.json(url, call, tasksResponse);
-      cluster.applyPoll(value.get_tasks?.tasks ?? []);
-      report();
-    }
+    do {
+      const untilMs = clock.nowMs() + SNAPSHOT_AFTER_MS;
+      while (!signal.aborted && clock.nowMs() < untilMs) {
+        const [tasks, startedMs] = [cluster.awaitingExecutor, clock.nowMs()];
+        if (tasks.length > 0) {
+          const call = { signal, body: { type: "GET_EXECUTORS" } };
+          const { value } = await this.#client.json(url, call, executorsResponse);
+          cluster.applyExecutors(tasks, value.get_executors?.executors ?? []);
+          report();
+        }
+        // The response lists all executors. The pause limits it to a quarter of a master's time.
+        await pause(timers, EXECUTORS_GAP_MS + 3 * (clock.nowMs() - startedMs), signal);
+      }
+    } while (!signal.aborted && !cluster.needsSnapshot);
   }
 
   /** Tries the masters in order. Rejects with the most informative failure. */

@@ -15,6 +15,7 @@ import {
   portOf,
   serviceName,
   validLabels,
+  withDefaultPort,
 } from "./task-services.ts";
 
 /** Go writes an empty list or map as null. */
@@ -48,16 +49,18 @@ const services = listOf(
   z.object({
     Name: z.string(),
     PortLabel: z.string().nullish(),
+    AddressMode: z.string().nullish(),
     Provider: z.string().nullish(),
     Meta: meta,
     Checks: listOf(z.object({})),
   }),
 );
+const networkPorts = listOf(z.object({ Label: z.string(), Value: z.int(), To: z.int() }));
 const group = z.object({
   Name: z.string(),
   Meta: meta,
   Services: services,
-  Networks: listOf(z.object({ Mode: z.string().nullish() })),
+  Networks: listOf(z.object({ Mode: z.string().nullish(), ReservedPorts: networkPorts })),
   Tasks: listOf(
     z.object({
       Name: z.string(),
@@ -79,7 +82,15 @@ export const allocationDetail = z.object({
     Meta: meta,
     TaskGroups: listOf(group),
   }),
+  NetworkStatus: z.object({ Address: z.string() }).nullish(),
   AllocatedResources: z.object({
+    Tasks: mapOf(
+      z.object({
+        Networks: listOf(
+          z.object({ IP: z.string(), ReservedPorts: networkPorts, DynamicPorts: networkPorts }),
+        ),
+      }),
+    ),
     Shared: z.object({
       Ports: listOf(
         z.object({ Label: z.string(), Value: z.int(), To: z.int(), HostIP: z.string() }),
@@ -125,9 +136,7 @@ export function foundAllocation(
 ): FoundTask {
   const { Job, Namespace, TaskGroup } = detail;
   const found = groupOf(detail);
-  const ports = detail.AllocatedResources.Shared.Ports.filter(
-    ({ Value }) => portOf(`${Value}`) !== undefined,
-  ).slice(0, PORTS_PER_TASK_MAX);
+  const ports = hostPortsOf(detail);
   const labels = [...Job.Meta, ...(found?.Meta ?? [])];
   const task: Task = {
     id: stub.ID,
@@ -141,8 +150,10 @@ export function foundAllocation(
     isReady: isReady(stub, found, context.isHealthy),
     ports: ports.map(({ Label, Value }) => ({ name: Label, port: Value })),
     ...processOf(stub.ID, found, context.cgroupRoot),
+    ...(stub.ClientStatus === "pending" ? { isPending: true } : {}),
   };
-  const offers = servicesOf(found).flatMap(({ Name, PortLabel, Meta, task: taskName }) => {
+  const offers = servicesOf(found).flatMap((service) => {
+    const { Name, Meta, task: taskName } = service;
     const variables = new Map([
       ...["NOMAD_JOB_NAME", "NOMAD_JOB_ID"].map((variable) => [variable, Job.ID] as const),
       ["NOMAD_GROUP_NAME", TaskGroup],
@@ -153,7 +164,7 @@ export function foundAllocation(
       /\$\{(\w+)\}/g,
       (whole, variable: string) => variables.get(variable) || whole,
     );
-    const port = ports.find(({ Label }) => Label === PortLabel);
+    const port = locate(service, ports, detail);
     if (port === undefined || name.includes("${")) {
       const why = port === undefined ? "it has no host port" : "its name has a variable";
       notes.push(`service ${name} of job ${Job.ID} is left out: ${why}`);
@@ -161,18 +172,58 @@ export function foundAllocation(
     }
     const own = new Map([...labels, ...Meta]);
     const described = {
-      name: port.Label,
-      address: port.HostIP,
-      port: port.Value,
+      ...port,
       isUdp: false,
-      wanted: portOf(own.get(PORT_LABEL)) ?? portOf(`${port.To}`),
+      servicePort: portOf(own.get(PORT_LABEL)) ?? port.servicePort,
       protocol: own.get(PROTOCOL_LABEL),
     };
     const namespace = context.namespace ?? serviceName(Namespace);
     const to = { service: serviceName(name), namespace, owner: Namespace };
-    return offersOf({ ...task, labels: validLabels(own) }, [described], to);
+    return offersOf({ ...task, labels: validLabels(own) }, withDefaultPort([described]), to);
   });
   return { task, offers };
+}
+
+/** The group's ports, and those that older jobs request in a task's `resources`. */
+function hostPortsOf(detail: Detail) {
+  const { Shared, Tasks } = detail.AllocatedResources;
+  const reserved = groupOf(detail)?.Networks.flatMap(({ ReservedPorts }) => ReservedPorts) ?? [];
+  const ofGroup = Shared.Ports.slice(0, PORTS_PER_TASK_MAX).map((port) => ({
+    ...port,
+    task: "",
+    isStatic: reserved.some(({ Label }) => Label === port.Label),
+  }));
+  const ofTasks = Tasks.flatMap(([task, { Networks }]) =>
+    Networks.flatMap(({ IP: HostIP, ReservedPorts, DynamicPorts }) => [
+      ...ReservedPorts.map((port) => ({ ...port, HostIP, task, isStatic: true })),
+      ...DynamicPorts.map((port) => ({ ...port, HostIP, task, isStatic: false })),
+    ]),
+  );
+  return [...ofGroup, ...ofTasks]
+    .filter(({ Value }) => portOf(`${Value}`) !== undefined)
+    .slice(0, PORTS_PER_TASK_MAX);
+}
+
+/**
+ * The address and port that other hosts dial for a service, and the number that all allocations
+ * share. `address_mode = "alloc"` counts only in a CNI network, because the addresses of Nomad's own
+ * bridge repeat on every node.
+ */
+function locate(
+  { PortLabel, AddressMode, task }: ReturnType<typeof servicesOf>[number],
+  ports: ReturnType<typeof hostPortsOf>,
+  detail: Detail,
+) {
+  const name = PortLabel ?? "";
+  const found = ports.find((port) => port.Label === name && ["", task].includes(port.task));
+  const servicePort =
+    found === undefined
+      ? portOf(name)
+      : (portOf(`${found.To}`) ?? (found.isStatic ? found.Value : undefined));
+  if (AddressMode !== "alloc" || !groupOf(detail)?.Networks[0]?.Mode?.startsWith("cni/"))
+    return found && { name, address: found.HostIP, port: found.Value, servicePort };
+  const [address, port] = [detail.NetworkStatus?.Address, servicePort ?? found?.Value];
+  return address && port ? { name, address, port, servicePort } : undefined;
 }
 
 /**
@@ -192,7 +243,11 @@ function isReady(stub: Stub, found: Group | undefined, isHealthy: boolean | unde
  * The cgroups, containers and network namespace in which the allocation's tasks may run. The agent
  * uses those that exist.
  */
-function processOf(id: string, found: Group | undefined, cgroupRoot: string): TaskProcesses {
+function processOf(
+  id: string,
+  found: Group | undefined,
+  cgroupRoot: string,
+): TaskProcesses & Pick<Task, "problem"> {
   const tasks = (found?.Tasks ?? []).filter(({ Name }) => !Name.includes("/"));
   const isOnHost = (found?.Networks[0]?.Mode || "host") === "host";
   const inContainers = tasks.filter(({ Driver }) => Driver === "docker" || Driver === "podman");
@@ -221,7 +276,13 @@ function processOf(id: string, found: Group | undefined, cgroupRoot: string): Ta
   );
   const ofVersion1 = `${cgroupRoot.replace(/\.slice$/, "")}/*`;
   const plain = tasks.filter((task) => !inContainers.includes(task));
+  // In a group's own network, the address identifies all tasks.
+  const isUnmatched =
+    isOnHost && found?.Tasks.some((task) => paths([task], ofVersion1).length === 0);
   return {
+    ...(isUnmatched
+      ? { problem: "a task's name is not usable in firewall rules: use letters, digits and dashes" }
+      : {}),
     ...(container === undefined
       ? { cgroups: paths(tasks, ...ofVersion2) }
       : { cgroups: [], container }),

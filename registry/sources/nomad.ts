@@ -121,7 +121,11 @@ export class NomadSource implements Source {
     const now = new Map<string, Allocation>();
     await forEachConcurrently(alive, async (stub) => {
       const known = before?.get(stub.ID);
-      const isCurrent = known?.stub.JobVersion === stub.JobVersion && known.failure === undefined;
+      // The address in a CNI network appears when the allocation starts.
+      const isCurrent =
+        known?.stub.JobVersion === stub.JobVersion &&
+        known.stub.ClientStatus === stub.ClientStatus &&
+        known.failure === undefined;
       const url = new URL(`/v1/allocation/${stub.ID}?namespace=${namespace}`, server);
       const read = isCurrent ? known : await this.#readDetail(url, known, signal);
       if (read !== undefined) now.set(stub.ID, { ...read, stub });

@@ -12,7 +12,7 @@ test("records are the same at every split point, and their length counts bytes",
   const stream = Buffer.from("4\né\n!0\n12\n123456789012");
   for (let at = 0; at <= stream.length; at++)
     expect(
-      await textsOf(readRecords(chunksOf(stream.subarray(0, at), stream.subarray(at)))),
+      await textsOf(readRecords(chunksOf(stream.subarray(0, at), stream.subarray(at)), 100)),
     ).toEqual(["é\n!", "", "123456789012"]);
 });
 

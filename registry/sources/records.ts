@@ -1,6 +1,5 @@
 // Splits event streams into records (RecordIO or lines). Both readers run in linear time and are
 // independent of HTTP chunk boundaries.
-import { RESPONSE_BYTES_MAX } from "./platform-client.ts";
 
 const NEWLINE = 10;
 const LENGTH_DIGITS_MAX = 20;
@@ -9,7 +8,7 @@ const LENGTH_DIGITS_MAX = 20;
  *  on a record above `bytesMax`, and if the stream ends inside a record. */
 export async function* readRecords(
   chunks: AsyncIterable<Buffer>,
-  bytesMax = RESPONSE_BYTES_MAX,
+  bytesMax: number,
 ): AsyncIterable<Buffer> {
   const reader = new RecordReader(bytesMax);
   for await (const chunk of chunks) yield* reader.read(chunk);

@@ -50,7 +50,6 @@ const mesos = fields({
   credentialFile: path.optional(),
   principals: nonEmptyList(nonEmpty).optional(),
   cgroupRoot: cgroupRoot.optional(),
-  healthInterval: duration.optional(),
   ...tls,
 }).check(tlsFits);
 

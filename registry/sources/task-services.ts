@@ -14,11 +14,6 @@ import type { Part, Task } from "./source.ts";
 export const KEEP_EMPTY_MS = 600_000;
 export const PORTS_PER_TASK_MAX = 32;
 const LABELS_MAX = 32;
-/**
- * Nomad's dynamic port range, which contains Mesos' default one. Such ports differ from task to
- * task.
- */
-const DYNAMIC = { first: 20_000, last: 32_000 };
 const DEFAULT_PORT = 80;
 const PROTOCOLS = ["HTTP", "HTTP2", "GRPC", "TCP", "TLS", "HTTPS"];
 
@@ -47,8 +42,8 @@ export interface TaskPort {
   readonly name: string;
   readonly address: string;
   readonly port: number;
-  /** The service port for clients, if a label or a port mapping specifies one. */
-  readonly wanted: number | undefined;
+  /** The port that clients dial. Undefined: none, because the port differs from task to task. */
+  readonly servicePort: number | undefined;
   readonly protocol: string | undefined;
   readonly isUdp: boolean;
 }
@@ -80,35 +75,35 @@ export function validLabels(given: Iterable<readonly [string, string]>): Task["l
   return Object.fromEntries(valid.sort(([a], [b]) => (a < b ? -1 : 1)).slice(0, LABELS_MAX));
 }
 
-/**
- * The service port is a port's `wanted` number, or else its own unless that is dynamic. Port 80
- * also maps to the first TCP port.
- */
+/** Adds the service port 80 for the first TCP port, unless another has that number. */
+export function withDefaultPort(ports: readonly TaskPort[]): readonly TaskPort[] {
+  const tcp = ports.filter(({ isUdp }) => !isUdp);
+  const [first] = tcp;
+  if (first === undefined || tcp.some(({ servicePort }) => servicePort === DEFAULT_PORT))
+    return ports;
+  return [...ports, { ...first, servicePort: DEFAULT_PORT }];
+}
+
+/** One offer for each port that has a service port. */
 export function offersOf(
   { id, labels: all }: Task,
   ports: readonly TaskPort[],
   to: Pick<Offer, "service" | "namespace" | "owner">,
 ): Offer[] {
-  const numberOf = ({ wanted, port }: TaskPort): number | undefined =>
-    wanted ?? (port < DYNAMIC.first || port > DYNAMIC.last ? port : undefined);
-  const tcp = ports.filter(({ isUdp }) => !isUdp);
-  const first = tcp.some((one) => numberOf(one) === DEFAULT_PORT) ? undefined : tcp[0];
   // Only these two, because every host receives them and task labels may hold secrets.
   const labels = Object.fromEntries(
     Object.entries(all).filter(([key]) => key === "app" || key === "version"),
   );
-  return ports.flatMap((one) =>
-    [numberOf(one), one === first ? DEFAULT_PORT : undefined].flatMap((servicePort) => {
-      if (servicePort === undefined) return [];
-      const { address, port, isUdp } = one;
-      const endpoint = { address, port, servicePort, weight: 1, labels, task: id };
-      return {
-        ...to,
-        port: describePort(servicePort, one),
-        endpoint: isUdp ? { ...endpoint, isUdp } : endpoint,
-      };
-    }),
-  );
+  return ports.flatMap((given) => {
+    const { address, port, servicePort, isUdp } = given;
+    if (servicePort === undefined) return [];
+    const endpoint = { address, port, servicePort, weight: 1, labels, task: id };
+    return {
+      ...to,
+      port: describePort(servicePort, given),
+      endpoint: isUdp ? { ...endpoint, isUdp } : endpoint,
+    };
+  });
 }
 
 /**

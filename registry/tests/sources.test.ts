@@ -40,7 +40,6 @@ const mesos = (addresses: readonly string[]) => ({
   mesos: {
     addresses: addresses.map((one) => `http://${one}`),
     credentialFile: write("credential", "mesh:secret\n"),
-    healthInterval: "50ms",
   },
 });
 const FILE = { name: "legacy", namespace: "old", file: { path: `${directory}/services.yaml` } };
@@ -80,7 +79,7 @@ test("the credential goes to no master that is not listed, and the error names t
   expect(leader.seen.calls).toBe(0);
 });
 
-test("two sources each own their services; Mesos is watched at its leader, and health is polled", async () => {
+test("two sources each own their services; Mesos is watched at its leader, and health arrives in events", async () => {
   write("services.yaml", SERVICES);
   await restart({ sources: [mesos(masters), FILE] });
   await until("mesos", ({ endpoints }) => endpoints === 1);
@@ -89,6 +88,7 @@ test("two sources each own their services; Mesos is watched at its leader, and h
   leader.put({ ...API, healthy: true });
   await until("mesos", ({ endpoints }) => endpoints === 1);
   await until("legacy", ({ endpoints }) => endpoints === 1);
+  expect(leader.seen.calls).toBe(1);
   const { records } = await get<AuditResponse>("/v1/audit");
   expect(records.filter(({ user }) => user === "mesos")).toEqual([]);
 });

@@ -293,6 +293,33 @@ describe("dashboard with six services", () => {
 });
 
 test(
+  "an unprotected task is a failure in the status bar, and the view of hosts has its reason",
+  async () => {
+    const mesh = await ReportingMesh.start();
+    const facts = { principal: "marathon" };
+    const spec = { source: "mesos", mesos: facts, serviceAccount: "api" };
+    await mesh.apply([
+      { apiVersion: "ironmesh.dev/v1", kind: "TaskWorkload", metadata: { name: "api" }, spec },
+    ]);
+    await mesh.registry.close();
+    const task = { source: "mesos", id: "<b>1", node: "n", address: "10.0.0.9", facts };
+    const tasks = [{ ...task, labels: {}, isReady: true, ports: [], cgroups: [] }];
+    await mesh.changeStore(1, () => [], "mesos", [], [], tasks);
+    await mesh.restart();
+    const browser = await openBrowser(mesh.registry);
+    await logIn(browser, mesh);
+    expect(await browser.page.title()).toBe("✕ 1 task is not protected (see Hosts)");
+    await browser.page.click("nav a:text('Hosts')");
+    expect(await textOf(browser.page, ".remarks[data-health=failing]")).toBe(
+      "TaskWorkload default/api: task <b>1 has no identity: no joined host has the address 10.0.0.9",
+    );
+    await browser.close();
+    await mesh.close();
+  },
+  TIMEOUT_MS,
+);
+
+test(
   "the dashboard of an empty mesh explains that no service is declared yet",
   async () => {
     const mesh = await ReportingMesh.start();

@@ -8,6 +8,11 @@ import { across, dnsLabel, fields, labels, list, nonEmpty } from "../schema/sche
 import { workloadApi } from "./workload.ts";
 import { servicePortNumber, servicesWith } from "./workload-services.ts";
 
+const marathonId = nonEmpty.regex(
+  /^(?:\/[a-z0-9][a-z0-9.-]*)+$/,
+  "must be an absolute Marathon id such as `/shop/api`",
+);
+
 const mesosTasks = fields({
   principal: nonEmpty
     .optional()
@@ -15,13 +20,19 @@ const mesosTasks = fields({
       "Principal of the framework. The master verifies it only where it authenticates frameworks.",
     ),
   frameworkId: nonEmpty.optional().describe("Id of the framework."),
+  app: marathonId.optional().describe("Id of a Marathon app, such as `/shop/api`."),
+  pod: marathonId
+    .optional()
+    .describe("Id of a Marathon pod. The containers of one instance count as one task."),
   name: nonEmpty
     .optional()
     .describe(
-      "Name of the task. Marathon names the tasks of the app `/shop/api` `api.shop`. Default: every task of the framework.",
+      "Name of the task, for other frameworks. It never selects a Marathon pod, or an app with a dot in its id. Without `app`, `pod` and `name`, every task of the framework is selected.",
     ),
 }).check(
-  across(({ principal, frameworkId }, report) => {
+  across(({ principal, frameworkId, app, pod, name }, report) => {
+    if ([app, pod, name].filter((given) => given !== undefined).length > 1)
+      report("must have at most one of app, pod, name");
     if (principal === undefined && frameworkId === undefined)
       report("must have principal or frameworkId: every framework can choose any task name");
   }),

@@ -54,7 +54,7 @@ export interface DiscoveredEndpoint {
   readonly task?: string;
 }
 
-/** A Mesos task or a Nomad allocation that has not ended. */
+/** A Mesos task, a Marathon pod's instance or a Nomad allocation that has not ended. */
 export interface DiscoveredTask {
   readonly source: string;
   /** Unique in its source. */
@@ -71,6 +71,10 @@ export interface DiscoveredTask {
   /** Chosen by the task's author. */
   readonly labels: Labels;
   readonly isReady: boolean;
+  /** It is scheduled, but has no process yet. */
+  readonly isPending?: true;
+  /** Why the source cannot tell all its processes or ports, with the operator's next action. */
+  readonly problem?: string;
   /** Ports of the machine that the platform allocated to the task. */
   readonly ports: readonly { readonly name: string; readonly port: number }[];
   /** Candidate paths of the task's cgroups. Empty: not known yet, or the task has a `container`. */

@@ -329,8 +329,8 @@ export interface MeshStatus {
   readonly credentialsEnding?: readonly { readonly name: string; readonly notAfterMs: number }[];
   /** Sorted by name; absent: none. */
   readonly sources?: readonly SourceStatus[];
-  /** Tasks that a TaskWorkload selects but that have no identity, with the reason. Absent: none. */
-  readonly taskWarnings?: readonly Problem[];
+  /** Errors for selected tasks that are not protected, and warnings of TaskWorkloads. Absent: none. */
+  readonly taskProblems?: readonly Problem[];
   /** One text for each audit sink that the responding server cannot reach. Absent: none. */
   readonly auditFailures?: readonly string[];
 }

@@ -47,6 +47,8 @@ export interface HostsPage {
   readonly nowMs: number;
   readonly version: number;
   readonly hosts: readonly HostRow[];
+  /** Why selected tasks are not protected. Their machines may not be hosts of the mesh. */
+  readonly taskErrors: readonly string[];
   /** A sentence for each other config server whose data is missing. */
   readonly missing: readonly string[];
 }

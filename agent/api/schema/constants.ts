@@ -24,3 +24,8 @@ export const MESH_PORT = 15008;
 
 /** Limits with `scope: MESH` in one mesh. Each write of the quota leader lists them all. */
 export const MESH_LIMITS_MAX = 512;
+
+/** True for a port on which an agent listens by default (docs/operations/ports.md). */
+export const isAgentPort = (port: number): boolean =>
+  [15001, 15006, 15007, 15053, MESH_PORT, METRICS_PORT, GOSSIP_PORT].includes(port) ||
+  (OUTBOUND_PORT_FIRST <= port && port <= OUTBOUND_PORT_LAST);

@@ -208,6 +208,8 @@ export interface LiveView {
   readonly graph: GraphView;
   readonly mesh: { readonly version: number; readonly hosts: number; readonly connected: number };
   readonly rollouts: readonly RolloutView[];
+  /** The number of selected tasks that are not protected. */
+  readonly unprotectedTasks: number;
 }
 
 /** The dashboard's view of one service. */

@@ -44,7 +44,7 @@ export const addStatus: AddCommand = (program, cli) => {
     .command("status")
     .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if the server cannot store changes, or a connected agent rejected the configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
+      "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if the server cannot store changes, a connected agent rejected the configuration, or a task that a TaskWorkload selects is not protected. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
     .option("--agent", "query this host's agent instead of the config server")
     .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
@@ -66,6 +66,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     );
     cli.terminal.err(clean(status.storeFailure.hint));
   }
+  printTaskErrors(cli, status);
   for (const { message, hint } of status.caWarnings ?? [])
     cli.terminal.err(`warning: ${clean(message)}. ${clean(hint)}`);
   for (const { name, notAfterMs } of status.credentialsEnding ?? []) {
@@ -99,9 +100,17 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
   await printSources(cli, status, nowMs);
 }
 
+function printTaskErrors(cli: CommandContext, { taskProblems = [] }: MeshStatus): void {
+  for (const { document, reason, severity } of taskProblems) {
+    if (severity !== "error") continue;
+    cli.setExitCode(EXIT_FAILED);
+    cli.terminal.err(clean(`error: ${document}: ${reason}`));
+  }
+}
+
 async function printSources(
   { terminal }: CommandContext,
-  { sources = [], taskWarnings = [], auditFailures = [] }: MeshStatus,
+  { sources = [], taskProblems = [], auditFailures = [] }: MeshStatus,
   nowMs: number,
 ): Promise<void> {
   const stateOf = ({ state, sinceMs }: SourceStatus): string => {
@@ -120,7 +129,8 @@ async function printSources(
       problem === undefined ? [] : [[problem, hint ?? []].flat().join("; next: ")];
     for (const line of [...problemLines, ...notes]) terminal.out(clean(`source ${name}: ${line}`));
   }
-  for (const { document, reason } of taskWarnings) terminal.out(clean(`${document}: ${reason}`));
+  for (const { document, reason, severity } of taskProblems)
+    if (severity === "warning") terminal.out(clean(`${document}: ${reason}`));
   for (const failure of auditFailures) terminal.out(clean(`server: ${failure}`));
 }
 

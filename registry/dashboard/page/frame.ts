@@ -183,7 +183,7 @@ export class Frame {
     setText(this.#hosts, `${mesh.connected}/${mesh.hosts} hosts`);
     setText(this.#version, `, version ${mesh.version}`);
     setAttribute(this.#pulse, "data-health", mesh.connected < mesh.hosts ? "degraded" : "ok");
-    const { text, health } = sentenceOf(graph);
+    const { text, health } = summaryOf(view);
     if (graph.notes.missing === undefined) this.#setSummary(text, health);
     else
       this.#setSummary(
@@ -212,6 +212,15 @@ export class Frame {
     this.#setSummary(isBlocked ? blocked : unreachable, "degraded");
     setAttribute(this.#pulse, "data-health", "failing");
   }
+}
+
+/** Unprotected tasks come first, because their traffic may be absent from the graph. */
+function summaryOf({ graph, unprotectedTasks: count }: LiveView): { text: string; health: string } {
+  const traffic = sentenceOf(graph);
+  if (count === 0) return traffic;
+  const tasks = `${count === 1 ? "1 task is" : `${count} tasks are`} not protected (see Hosts)`;
+  const text = traffic.health === "failing" ? `${tasks}; ${traffic.text}` : tasks;
+  return { text, health: "failing" };
 }
 
 /** Summarizes the mesh's health in one sentence that names a failing edge. */

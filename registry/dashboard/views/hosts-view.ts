@@ -27,10 +27,11 @@ import { type MeshReports, meshReports } from "./host-share.ts";
 
 /** The list shows only a host's worst problem, truncated to this length. */
 const LISTED_CHARS_MAX = 200;
+const TASK_ERRORS_MAX = 20;
 
 export interface HostsDeps
   extends CertificatesDeps,
-    Pick<OperatorRoutesDeps, "traffic" | "members" | "flappingAddress"> {
+    Pick<OperatorRoutesDeps, "mesh" | "traffic" | "members" | "flappingAddress"> {
   /** Hosts with a session at another server. It may reject. */
   seenByOthers(): Promise<Iterable<string>>;
 }
@@ -41,7 +42,17 @@ export async function hostsPage(deps: HostsDeps): Promise<HostsPage> {
     ...row,
     problems: row.problems.slice(0, 1).map((text) => text.slice(0, LISTED_CHARS_MAX)),
   }));
-  return { nowMs: deps.clock.wallMs(), version: state.version, hosts, missing: collected.missing };
+  const taskErrors = deps.mesh.taskReport.problems
+    .filter(({ severity }) => severity === "error")
+    .slice(0, TASK_ERRORS_MAX)
+    .map(({ document, reason }) => `${document}: ${reason}`);
+  return {
+    nowMs: deps.clock.wallMs(),
+    version: state.version,
+    hosts,
+    taskErrors,
+    missing: collected.missing,
+  };
 }
 
 /** Undefined: the mesh has no such host. */

@@ -351,14 +351,14 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
   const { epoch, version } = state;
   const { hosts, missing } = await deps.meshSessions.statuses(state);
   const [failure, auditFailures] = [deps.storeFailure(), deps.auditFailures()];
-  const [sources, taskWarnings] = [deps.sources(state), deps.mesh.taskWarnings(state)];
+  const [sources, taskProblems] = [deps.sources(state), deps.mesh.taskReport.problems];
   return {
     epoch,
     version,
     ...(failure && { storeFailure: { message: failure.message, hint: failure.hint } }),
     ...(auditFailures.length === 0 ? {} : { auditFailures }),
     ...(sources.length === 0 ? {} : { sources }),
-    ...(taskWarnings.length === 0 ? {} : { taskWarnings }),
+    ...(taskProblems.length === 0 ? {} : { taskProblems }),
     ...caWarningsOf(deps.issuer.expiries, deps.clock.wallMs(), deps.rotation.warnings),
     ...deps.secrets.expiringSoon(state, deps.clock.wallMs()),
     ...groupWarnings(state, (await store.access()).tokens, deps),

@@ -1,9 +1,9 @@
-// A stub of a Mesos master's operator API v1, because no Mesos package is available to run. It
-// imitates the behaviour that clients get wrong: RecordIO split at odd offsets, a follower's
-// redirect without a scheme, and no event for a health change (Master::updateTask).
+// A stand-in for a Mesos master's operator API v1, for the fast tier and for what the real one of
+// test/e2e/support/mesos.ts cannot do, such as a follower's redirect. It splits RecordIO at odd
+// offsets. test/e2e/platforms/mesos-stand-in.test.ts compares the two.
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
-import { EVENTS, PROTOBUF, type TestTask, taskOf, wire } from "./mesos-messages.ts";
+import { EVENTS, executorsOf, PROTOBUF, type TestTask, wire } from "./mesos-messages.ts";
 
 const CHUNK_BYTES = 701;
 
@@ -38,7 +38,8 @@ export class MesosMaster {
     if (/STAGING|STARTING|RUNNING|KILLING/.test(state)) this.tasks.set(task.id, task);
     else this.tasks.delete(task.id);
     if (before === undefined) this.send(EVENTS.taskAdded(task));
-    else if ((before.state ?? "TASK_RUNNING") !== state) this.send(EVENTS.taskUpdated(task));
+    else if ((before.state ?? "TASK_RUNNING") !== state || before.healthy !== task.healthy)
+      this.send(EVENTS.taskUpdated(task));
   }
 
   send(event: object, to: Iterable<ServerResponse> = this.#subscribers): void {
@@ -68,10 +69,8 @@ export class MesosMaster {
     response.writeHead(status, { "content-type": "application/json", ...location });
     const tasks = [...this.tasks.values()];
     if (status !== 200) response.end();
-    else if (call.type === "GET_TASKS")
-      response.end(
-        wire("Response", { type: "GET_TASKS", get_tasks: { tasks: tasks.map(taskOf) } }),
-      );
+    else if (call.type === "GET_EXECUTORS")
+      response.end(wire("Response", { type: "GET_EXECUTORS", get_executors: executorsOf(tasks) }));
     else {
       const beat = () => this.send({ type: "HEARTBEAT" }, [response]);
       const timer = setInterval(beat, this.heartbeatSeconds * 1_000).unref();
@@ -95,6 +94,6 @@ export class MesosMaster {
     if (headers["content-type"] !== "application/json") return 415;
     if (headers.accept !== "application/json") return 406;
     const isValid = (PROTOBUF?.mistakes("mesos.v1.master.Call", call) ?? []).length === 0;
-    return isValid && ["SUBSCRIBE", "GET_TASKS"].includes(call.type ?? "") ? 200 : 400;
+    return isValid && ["SUBSCRIBE", "GET_EXECUTORS"].includes(call.type ?? "") ? 200 : 400;
   }
 }

@@ -29,6 +29,10 @@ export interface TestTask {
   readonly hasCheck?: boolean;
   readonly healthy?: boolean | undefined;
   readonly containerIp?: string;
+  /** Default: `name`. */
+  readonly discoveryName?: string;
+  /** Fields of its ExecutorInfo. Absent: it is a command task. */
+  readonly executor?: Readonly<Record<string, unknown>>;
   /** Replaces fields of the Task message. */
   readonly fields?: object;
   /** Default: containerOf(id). */
@@ -39,7 +43,7 @@ const platforms = process.env["IRONMESH_PLATFORMS"];
 /** Undefined outside the full tier. */
 export const PROTOBUF = platforms === undefined ? undefined : new MesosProtobuf(platforms);
 
-/** The message as Mesos writes it: without empty lists. Throws if it does not fit the protobuf type. */
+/** The message without empty lists, most of which Mesos omits. Throws if it does not fit the protobuf type. */
 export function wire(type: "Event" | "Response", message: object): string {
   const text = JSON.stringify(message, (_, value: unknown) =>
     Array.isArray(value) && value.length === 0 ? undefined : value,
@@ -56,7 +60,59 @@ export const containerOf = (task: string): string =>
     .digest("hex")
     .replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
 
-const labelsOf = (labels: Labels = {}) => ({
+export const portResources = (ports: readonly number[]) => {
+  const range = ports.map((number) => ({ begin: number, end: number }));
+  return range.length === 0 ? [] : [{ name: "ports", type: "RANGES", ranges: { range } }];
+};
+
+/** The path of an app or pod, as Marathon writes it into ids and into names. */
+export const safePath = (id: string): string => id.slice(1).replaceAll("/", "_");
+export const hostname = (id: string): string => id.slice(1).split("/").reverse().join(".");
+
+export const marathonApp = (id: string, task: Omit<TestTask, "id" | "name">): TestTask => ({
+  ...task,
+  id: `${safePath(id)}.instance-${containerOf(id)}._app.1`,
+  name: hostname(id),
+});
+
+/** One task for each container. The executor has the ports and the pod's labels. */
+export function marathonPod(
+  id: string,
+  containers: readonly Omit<TestTask, "id">[],
+  labels?: Labels,
+): TestTask[] {
+  const uuid = containerOf(id);
+  const allocated = containers.flatMap(({ ports = [] }) => ports.map(({ number }) => number));
+  const executor = {
+    type: "DEFAULT",
+    executor_id: { value: `instance-${safePath(id)}.${uuid}` },
+    resources: portResources(allocated),
+    labels: labelsOf(labels),
+  };
+  return containers.map((container) => ({
+    id: `${safePath(id)}.instance-${uuid}.${container.name}.1`,
+    discoveryName: hostname(id),
+    containerId: { value: uuid },
+    allocated: [],
+    ...container,
+    executor: { ...executor, ...container.executor },
+  }));
+}
+
+/** The executors of these tasks, as in GET_EXECUTORS. */
+export function executorsOf(tasks: readonly TestTask[]) {
+  const all = tasks.flatMap((task) =>
+    task.executor === undefined
+      ? []
+      : {
+          agent_id: { value: task.agent },
+          executor_info: { ...task.executor, framework_id: frameworkId(task) },
+        },
+  );
+  return { executors: [...new Map(all.map((entry) => [JSON.stringify(entry), entry])).values()] };
+}
+
+export const labelsOf = (labels: Labels = {}) => ({
   labels: Object.entries(labels).map(([key, value]) => ({ key, value })),
 });
 const frameworkId = ({ principal = "marathon" }: Pick<TestTask, "principal">) => ({
@@ -78,6 +134,7 @@ function statusOf({
     agent_id: { value: agent },
     timestamp: 1_750_000_000.25,
     healthy,
+    reason: healthy === undefined ? undefined : "REASON_TASK_HEALTH_CHECK_STATUS_UPDATED",
     container_status: {
       container_id: containerId ?? { value: containerOf(id) },
       network_infos: [{ ip_addresses: [{ protocol: "IPv4", ip_address: containerIp ?? agent }] }],
@@ -88,22 +145,22 @@ function statusOf({
 export function taskOf(task: TestTask) {
   const { id, name, agent, state = "TASK_RUNNING", ports = [] } = task;
   const { allocated = ports.map(({ number }) => number) } = task;
-  const range = allocated.map((number) => ({ begin: number, end: number }));
   return {
     name,
     task_id: { value: id },
     framework_id: frameworkId(task),
     state,
     agent_id: { value: agent },
+    executor_id: task.executor?.["executor_id"],
     resources: [
       { name: "cpus", type: "SCALAR", scalar: { value: 0.1 } },
-      ...(range.length === 0 ? [] : [{ name: "ports", type: "RANGES", ranges: { range } }]),
+      ...portResources(allocated),
     ],
     statuses: state === "TASK_STAGING" ? [] : [statusOf(task)],
     labels: labelsOf(task.labels),
     discovery: {
       visibility: "FRAMEWORK",
-      name,
+      name: task.discoveryName ?? name,
       ports: {
         ports: ports.map((port) => ({ protocol: "tcp", ...port, labels: labelsOf(port.labels) })),
       },
@@ -158,6 +215,7 @@ export const EVENTS = {
     subscribed: {
       get_state: {
         get_tasks: { tasks: tasks.map(taskOf) },
+        get_executors: executorsOf(tasks),
         get_frameworks: { frameworks: principals.map(frameworkOf) },
         get_agents: { agents: agents.map(agentOf), recovered_agents: recovered.map(agentInfo) },
       },

@@ -3,7 +3,7 @@
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { DiscoveredService } from "../../../agent/api/operator/discovered.ts";
+import type { DiscoveredService, DiscoveredTask } from "../../../agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
 import {
@@ -93,6 +93,7 @@ export class ReportingMesh {
     user = "test",
     putDiscovered: readonly DiscoveredService[] = [],
     put: readonly ResourceDocument[] = [],
+    putTasks: readonly DiscoveredTask[] = [],
   ): Promise<void> {
     const store = new SqliteStore({
       path: embeddedFile(join(this.#directory, "server")),
@@ -110,6 +111,7 @@ export class ReportingMesh {
         actions: linesOf(i),
         atMs: Date.now(),
         putDiscovered,
+        putTasks,
         removeDiscovered: [],
         expectVersion: version + i,
       });

@@ -76,7 +76,7 @@ function certificateCell({ certificate }: HostRow, nowMs: number): Child {
 }
 
 function hostList(): Source<HostsPage> {
-  let page: HostsPage = { nowMs: 0, version: 0, hosts: [], missing: [] };
+  let page: HostsPage = { nowMs: 0, version: 0, hosts: [], taskErrors: [], missing: [] };
   const table = new Table<HostRow>({
     caption: "Hosts",
     columns: [
@@ -154,7 +154,12 @@ function hostList(): Source<HostsPage> {
       summary.replaceChildren(
         ...states.map(([text, all]) => badge(`${all.length} ${text}`, all[0]?.health ?? "")),
       );
-      return [summary, remarks(data.missing, "degraded"), table.show(hosts)];
+      return [
+        summary,
+        remarks(data.taskErrors, "failing"),
+        remarks(data.missing, "degraded"),
+        table.show(hosts),
+      ];
     },
   };
 }
