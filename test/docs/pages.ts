@@ -16,3 +16,13 @@ export const FILES: readonly string[] = Bun.spawnSync(
 export const PAGES = FILES.filter((file) => /^(docs\/.*|[^/]+)\.md$/.test(file));
 
 export const textOf = (file: string): string => readFileSync(ROOT + file, "utf8");
+
+/** The content of the page's code block that contains `text`. Throws unless there is exactly one. */
+export function snippetOf(page: string, text: string): string {
+  const [found, other] = [...textOf(page).matchAll(/^```\w*\n([\s\S]*?)^```/gm)]
+    .map(([, content = ""]) => content)
+    .filter((content) => content.includes(text));
+  if (found === undefined || other !== undefined)
+    throw new Error(`${page} must have exactly one code block with ${text}`);
+  return found;
+}

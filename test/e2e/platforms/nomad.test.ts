@@ -9,14 +9,17 @@ import { ADDRESS } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
 import {
   asClient,
+  CONTAINERS,
   describeInFull,
   nomadRule,
   onlyCallers,
   PLATFORMS,
   ServerFiles,
+  servicePorts,
   sourceOf,
   TASK_APP,
   untilText,
+  untilUnprotected,
 } from "../support/platforms.ts";
 import { UID } from "../support/ports.ts";
 
@@ -31,10 +34,23 @@ acl { enabled = true }
 server { enabled = true bootstrap_expect = 1 num_schedulers = 1 }
 client {
   enabled = true network_interface = "eth0" cgroup_parent = "${ROOT}" cpu_total_compute = 4000
+  min_dynamic_port = 10000 max_dynamic_port = 12000 cni_path = "${CONTAINERS}/usr/lib/cni" cni_config_dir = "${directory}"
   options { "fingerprint.denylist" = "env_aws,env_gce,env_azure,env_digitalocean" "driver.allowlist" = "raw_exec" }
 }
 consul { auto_advertise = false server_auto_join = false client_auto_join = false }
 plugin "raw_exec" { config { enabled = true } }`;
+const OVERLAY = {
+  cniVersion: "0.4.0",
+  name: "overlay",
+  plugins: [
+    {
+      type: "bridge",
+      bridge: "overlay0",
+      isDefaultGateway: true,
+      ipam: { type: "static", addresses: [{ address: "10.79.9.2/24", gateway: "10.79.9.1" }] },
+    },
+  ],
+};
 /** The ACL policy from docs/tasks/platforms.md. */
 const POLICY = 'namespace "default" { capabilities = ["read-job"] }\nnode { policy = "read" }';
 
@@ -45,7 +61,11 @@ kind: AuthorizationPolicy
 metadata: { name: checks }
 spec: { selector: { matchLabels: { app: front } }, rules: [{ to: [{ operation: { paths: [/health] } }] }] }`;
 
-function jobOf(name: string, hasCheck: boolean) {
+function jobOf(
+  name: string,
+  hasCheck: boolean,
+  more: { job?: object; group?: object; task?: object } = {},
+) {
   const check = { Type: "http", Path: "/health", Interval: 1e9, Timeout: 5e9 };
   const task = {
     Name: "app",
@@ -58,7 +78,7 @@ function jobOf(name: string, hasCheck: boolean) {
   };
   const group = {
     Name: "main",
-    Tasks: [task],
+    Tasks: [{ ...task, ...more.task }],
     Networks: [{ DynamicPorts: [{ Label: "http" }] }],
     Services: [
       {
@@ -69,7 +89,9 @@ function jobOf(name: string, hasCheck: boolean) {
       },
     ],
   };
-  return { Job: { ID: name, Datacenters: ["dc1"], TaskGroups: [group] } };
+  return {
+    Job: { ID: name, Datacenters: ["dc1"], TaskGroups: [{ ...group, ...more.group }], ...more.job },
+  };
 }
 
 suite("Nomad allocations", () => {
@@ -100,12 +122,15 @@ suite("Nomad allocations", () => {
   beforeAll(async () => {
     files = new ServerFiles();
     mkdirSync(initScope, { recursive: true });
+    files.write("overlay.conflist", OVERLAY);
     const tokenFile = files.write("token", "00000000-0000-0000-0000-000000000000");
     const source = { addresses: [URL], tokenFile, cgroupRoot: ROOT, healthInterval: "300ms" };
     const sources = files.write("sources.yaml", { sources: [{ name: "nomad", nomad: source }] });
     mesh = await Mesh.up([], [], ["--sources", sources], undefined, async (hosts) => {
       hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
       const command = [
+        // Nomad creates its network namespaces there.
+        ...["sh", "-ec", 'mount -t tmpfs none /run; mount -t tmpfs none /var/lib; exec "$@"', "sh"],
         `${PLATFORMS}/bin/nomad`,
         "agent",
         "-config",
@@ -119,6 +144,8 @@ suite("Nomad allocations", () => {
 
   afterAll(async () => {
     await mesh?.down();
+    // The task in a CNI network is outside the hosts' namespaces.
+    spawnSync("sh", ["-c", `kill -9 $(cat ${cgroupRoot()}/${ROOT}/*/cgroup.procs)`]);
     const directories = [`${cgroupRoot()}/${ROOT}`, ...(hadInitScope ? [] : [initScope])];
     const remove = () => spawnSync("find", [...directories, "-depth", "-type", "d", "-delete"]);
     await untilText("gone", async () => (remove() && directories.some(existsSync) ? "" : "gone"));
@@ -185,6 +212,69 @@ suite("Nomad allocations", () => {
     await request("POST", `/v1/client/allocation/${ID}/restart`);
     await untilText('"Restarts":1', () => request("GET", `/v1/allocation/${ID}`));
     await untilText("200 200 api called by front", () => asClient(mesh, "http://front/call/api"));
+  });
+
+  async function submit(name: string, more: Parameters<typeof jobOf>[2]): Promise<void> {
+    expect(await request("POST", "/v1/jobs", jobOf(name, false, more))).toContain("EvalID");
+  }
+
+  test("get a service port from a static port, and none from a dynamic one, in any range", async () => {
+    await submit("db", {
+      group: { Networks: [{ ReservedPorts: [{ Label: "http", Value: 27_017 }] }] },
+    });
+    await untilText("200 db called", () => asClient(mesh, "http://db-found:27017/"));
+    expect(await servicePorts(mesh, "db-found")).toEqual([80, 27_017]);
+    expect(await servicePorts(mesh, "front-found")).toEqual([80]);
+  });
+
+  test("are protected on a port that a task's resources request", async () => {
+    await mesh.meshctl("grant", "add", "b", "default/old");
+    await mesh.apply(nomadRule("old") + onlyCallers("old", "client"));
+    const Networks = [{ ReservedPorts: [{ Label: "http", Value: 27_018 }] }];
+    await submit("old", {
+      group: { Networks: [], Services: [] },
+      task: { Resources: { Networks } },
+    });
+    await untilText("200 old called by client", () => asClient(mesh, "http://old/"));
+    const plain = ["curl", "-sm5", `${ADDRESS.b}:27018`];
+    expect((await mesh.hosts.run("c", plain, { uid: UID.outside })).stdout).toBe("");
+  });
+
+  test("in a CNI network are published at the address that Nomad publishes", async () => {
+    const Networks = [{ Mode: "cni/overlay", DynamicPorts: [{ Label: "http", To: 8080 }] }];
+    const Services = [
+      { Name: "inner", Provider: "nomad", PortLabel: "http", AddressMode: "alloc" },
+    ];
+    await submit("inner", { group: { Networks, Services } });
+    await untilText("Address", () => request("GET", "/v1/service/inner"));
+    const [{ Address, Port }] = JSON.parse(await request("GET", "/v1/service/inner"));
+    await untilText(`${Address}:${Port}`, () => mesh.endpointsAt("a"));
+    await untilText("200 inner called", () => at("front", "/call/inner:8080"));
+  });
+
+  test("do not get another job's identity from a parent id, or from a group's or task's name", async () => {
+    const named = { Name: "front" };
+    await submit("rival", { job: { ...named, ParentID: "front" }, group: named, task: named });
+    await untilText("200 rival called by undefined", () => asClient(mesh, "http://rival-found/"));
+    expect(await at("rival", "/call/api")).toStartWith("403");
+  });
+
+  test("that are not selected get the identity of the parent cgroup's Workload", async () => {
+    await mesh.meshctl("grant", "add", "b", "default/unknown");
+    await mesh.apply(`{ apiVersion: ironmesh.dev/v1, kind: Workload, metadata: { name: unknown },
+      spec: { hosts: [b], serviceAccount: unknown, process: { cgroups: [${ROOT}] } } }${onlyCallers("api", "front", "unknown")}`);
+    await untilText("200 api called by unknown", () => at("rival", "/call/api"));
+    expect(await at("front", "/call/api")).toBe("200 api called by front");
+  });
+
+  test("are an error without a grant, or if no rule can match a task's cgroup", async () => {
+    await mesh.apply(nomadRule("odd"));
+    await submit("odd", { task: { Name: "my app" } });
+    await untilUnprotected(mesh, 1, "host b is not granted default/odd");
+    await mesh.meshctl("grant", "add", "b", "default/odd");
+    await untilUnprotected(mesh, 1, "a task's name is not usable in firewall rules");
+    await request("DELETE", "/v1/job/odd");
+    await untilUnprotected(mesh, 0);
   });
 
   test("leave the mesh when their job stops", async () => {

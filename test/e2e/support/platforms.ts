@@ -1,11 +1,12 @@
 // Shared helpers of the platform tests (Mesos, Nomad, Kubernetes): a sources file for the server,
 // and an app for tasks.
-import { describe } from "bun:test";
-import { chmodSync, chownSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { describe, expect } from "bun:test";
+import { chmodSync, chownSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { resolve } from "node:path";
 import type { MeshStatus, SourceStatus } from "../../../agent/api/operator/operator-api.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import type { Service } from "../../../agent/policy/snapshot.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
@@ -27,7 +28,7 @@ export const describeInFull = async (
 export const TASK_APP = `const http = require("http");
 const { NAME, PORT = process.env.NOMAD_PORT_http } = process.env;
 let isFine = true;
-http.createServer(({ url, headers }, response) => {
+const server = http.createServer(({ url, headers }, response) => {
   if (url === "/break" || url === "/mend") isFine = url === "/mend";
   if (url === "/health" && !isFine) response.statusCode = 500;
   const caller = /URI=.*\\/sa\\/([^;"]+)/.exec(headers["x-forwarded-client-cert"] ?? "")?.[1];
@@ -112,4 +113,26 @@ export async function asClient(mesh: Mesh, url: string): Promise<string> {
 
 export async function sourceOf(mesh: Mesh): Promise<SourceStatus | undefined> {
   return (JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus).sources?.[0];
+}
+
+/** Waits until the server's metric counts these unprotected tasks, and checks `meshctl status`. */
+export async function untilUnprotected(mesh: Mesh, count: number, reason = ""): Promise<void> {
+  const token = readFileSync(`${mesh.stateOf("server")}/operator-token`, "utf8").trim();
+  const curl = ["curl", "-sk", "--oauth2-bearer", token, `https://${ADDRESS.c}:15010/metrics`];
+  await untilText(` ${count}\n`, async () => {
+    const { stdout } = await mesh.hosts.run("c", curl, { uid: 0 });
+    return /^ironmesh_server_unprotected_tasks .*\n/m.exec(stdout)?.[0] ?? "no such metric";
+  });
+  const { code, stderr } = await mesh.operate("status");
+  expect(stderr).toContain(reason);
+  expect([code, stderr.includes("error: TaskWorkload")]).toEqual(
+    count > 0 ? [1, true] : [0, false],
+  );
+}
+
+/** The port numbers of a service, as host a knows them. */
+export async function servicePorts(mesh: Mesh, name: string): Promise<number[] | undefined> {
+  const { stdout } = await mesh.withoutContext("a", "config", "services", "-o", "json");
+  const services: readonly Service[] = JSON.parse(stdout);
+  return services.find(({ names }) => names.includes(name))?.ports.map(({ port }) => port);
 }

@@ -6,6 +6,9 @@ mesh_server_cacerts: ""
 mesh_server_cluster: "{{ groups['mesh_server'] | default([inventory_hostname]) }}"
 mesh_server_consul_token: ""
 mesh_server_vault_credential: ""
+mesh_server_sources: []
+mesh_server_forgotten_sources: []
+mesh_server_source_files: {}
 mesh_server_resource_set: default
 mesh_server_resources_confirm: false
 mesh_server_resources_force_conflicts: false

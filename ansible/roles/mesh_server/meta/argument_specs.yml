@@ -19,6 +19,21 @@ argument_specs:
         type: str
         default: ""
         description: A local directory with Wasm modules and pull secrets. The role copies it to /etc/ironmesh/plugins, and sets plugin-dir.
+      mesh_server_sources:
+        type: list
+        elements: dict
+        default: []
+        description: The discovery sources, such as Mesos and Nomad. The role writes them to a file, and adds the option sources.
+      mesh_server_forgotten_sources:
+        type: list
+        elements: str
+        default: []
+        description: The names of removed sources whose services and tasks the server deletes.
+      mesh_server_source_files:
+        type: dict
+        default: {}
+        no_log: true
+        description: The contents of the sources' credential and CA files, by file name. The role writes them to /etc/ironmesh/sources.
       mesh_server_backup_recipients:
         type: list
         elements: str

@@ -120,6 +120,10 @@
   no_log: true
   diff: false
 
+- name: Install the discovery sources
+  ansible.builtin.include_tasks: sources.yml
+  when: mesh_server_has_sources
+
 - name: Install the configuration
   ansible.builtin.template:
     src: server.conf.j2

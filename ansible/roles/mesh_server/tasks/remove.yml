@@ -35,7 +35,7 @@
        '/etc/tmpfiles.d/ironmesh-server.conf', '/etc/ironmesh/server.conf', mesh_server_consul_token_file,
        mesh_server_vault_credential_file, mesh_server_contexts]
       + ([] if mesh_server_agent.stat.exists else ['/usr/local/bin/meshctl', '/etc/ironmesh'])
-      + [mesh_server_plugin_dir]
+      + [mesh_server_plugin_dir, mesh_server_source_dir]
       + ([mesh_server_state] if mesh_server_purge | bool else [])
       + (['/var/lib/ironmesh'] if mesh_server_purge | bool and not mesh_server_agent.stat.exists else [])
     }}

@@ -9,5 +9,7 @@ mesh_server_consul_token_file: /etc/ironmesh/consul-token
 mesh_server_vault_credential_file: /etc/ironmesh/vault-credential
 mesh_server_others: "{{ mesh_server_cluster | reject('eq', inventory_hostname) | list }}"
 mesh_server_plugin_dir: /etc/ironmesh/plugins
+mesh_server_source_dir: /etc/ironmesh/sources
+mesh_server_has_sources: "{{ (mesh_server_sources + mesh_server_forgotten_sources) | length > 0 }}"
 mesh_server_is_packaged: "{{ mesh_package | default('') | length > 0 }}"
 mesh_server_executable: "{{ '/usr/bin/meshctl' if mesh_server_is_packaged else '/usr/local/bin/meshctl' }}"
