@@ -201,6 +201,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     reportReadiness: async (request) =>
       (await control()?.client.post("/v1/readiness", request)) ??
       err({ is: "unreachable", reason: "this agent has just started" }),
+    reportTasks: (report) => control()?.session.report(report),
     isReplaced: () => upgrade.isReplaced,
   });
   const workloadApi: LazyWorkloadApi = new LazyWorkloadApi(options, {

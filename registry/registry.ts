@@ -68,6 +68,7 @@ import { Listener, type TlsCredentials } from "./http/listener.ts";
 import { Observations } from "./http/observations.ts";
 import { READY_PATH, routesOf } from "./http/routes/app.ts";
 import { graphNow } from "./http/routes/graph.ts";
+import { taskReportOf } from "./http/routes/operators.ts";
 import { ServerNames, urlOf } from "./http/server-names.ts";
 import { Sessions } from "./http/sessions.ts";
 import { type MeshKeys, openMeshKeys } from "./keys/mesh-secret.ts";
@@ -334,7 +335,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       hub,
       graph: (windowSeconds) => graphNow({ hub, traffic, clock }, windowSeconds, "service"),
       rollouts: () => rollouts?.views() ?? [],
-      unprotectedTasks: () => mesh.taskReport.unprotected,
+      unprotectedTasks: async () => (await taskReportOf({ mesh, meshSessions, hub })).unprotected,
       timers,
       log,
     });

@@ -120,6 +120,11 @@ export function subsystemsOf(components: Components): Subsystem[] {
       stop: () => taskNetworks.stop(),
     },
     {
+      activated: ({ workloads }) => components.host.taskProblems.update(workloads),
+      shrink: () => components.host.taskProblems.stop(),
+      stop: () => components.host.taskProblems.stop(),
+    },
+    {
       stop: () => components.plugins.value?.stop(),
       warnings: () => components.plugins.value?.warnings ?? [],
     },

@@ -217,8 +217,6 @@ tests:
       - { series: 'ironmesh_server_unprotected_tasks{instance="b"}', values: "0x15 1 0x4" }
       - { series: 'ironmesh_server_unreachable_sources{instance="a"}', values: "2x20" }
       - { series: 'ironmesh_server_unreachable_sources{instance="b"}', values: "0x15 1 0x4" }
-      - { series: 'ironmesh_workload_problems{instance="a"}', values: "2x20" }
-      - { series: 'ironmesh_workload_problems{instance="b"}', values: "0x15 1 0x4" }
     alert_rule_test:
       - eval_time: 16m
         alertname: IronmeshTaskUnprotected
@@ -230,8 +228,3 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations: { summary: "The server cannot read a discovery source, so new tasks get no identity. Run `meshctl status`." }
-      - eval_time: 16m
-        alertname: IronmeshWorkloadNotMatched
-        exp_alerts:
-          - exp_labels: { severity: warning, instance: a }
-            exp_annotations: { summary: "The agent cannot match the processes or ports of a workload or task. Run `meshctl check` on the host." }

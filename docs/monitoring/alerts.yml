@@ -69,12 +69,6 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The agent rejected the newest version and runs an older one. Run `meshctl status`.
-      - alert: IronmeshWorkloadNotMatched
-        expr: ironmesh_workload_problems > 0
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: The agent cannot match the processes or ports of a workload or task. Run `meshctl check` on the host.
       - alert: IronmeshStateNotStored
         expr: ironmesh_state_write_failed == 1
         for: 5m

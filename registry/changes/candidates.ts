@@ -15,7 +15,8 @@ import { pendingOf } from "../model/pending/current.ts";
 import { Overlay } from "../model/pending/overlay.ts";
 import { withOverlay } from "../model/pending/pending-change.ts";
 import { withSelectedHosts } from "../model/selected-hosts.ts";
-import { NO_TASK_PROBLEMS, type TaskReport, withTaskMembers } from "../model/task-members.ts";
+import { withTaskMembers } from "../model/task-members.ts";
+import { NO_TASKS, type TaskReport } from "../model/task-report.ts";
 import { type Publication, UnitBuilder } from "../model/units.ts";
 import { withRows } from "../store/sorted-rows.ts";
 import type { Allocation, MeshState } from "../store/store.ts";
@@ -50,7 +51,7 @@ export class Candidates {
 
   /** The report of the last stored candidate. */
   get taskReport(): TaskReport {
-    return this.#published?.taskReport ?? NO_TASK_PROBLEMS;
+    return this.#published?.taskReport ?? NO_TASKS;
   }
 
   /** Records that this candidate's state is now stored. */

@@ -13,7 +13,7 @@ import {
 } from "../../agent/policy/compile/inputs/allocators.ts";
 import type { WorkMeter } from "../../agent/policy/compile/inputs/work-meter.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
-import type { TaskReport } from "../model/task-members.ts";
+import type { TaskReport } from "../model/task-report.ts";
 import type { Publication } from "../model/units.ts";
 import type { MeshState } from "../store/store.ts";
 import type { Slice } from "./dry-compile-slice.ts";

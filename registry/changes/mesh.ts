@@ -16,7 +16,7 @@ import { Serial } from "../../agent/base/serial.ts";
 import type { Catalog } from "../catalog/catalog.ts";
 import { type EditCheck, editsOf, refusedEdits } from "../model/edits.ts";
 import { isRollout, type RolloutUpdate } from "../model/rollout-steps.ts";
-import type { TaskReport } from "../model/task-members.ts";
+import type { TaskReport } from "../model/task-report.ts";
 import type { Hub } from "../push/hub.ts";
 import type { MeshSessions } from "../push/mesh-sessions.ts";
 import { isBefore, PENDING_RESTORE } from "../store/rollback.ts";
@@ -372,7 +372,7 @@ export class Mesh {
     return this.#candidates.ofStored(await this.#deps.store.state());
   }
 
-  /** The unprotected tasks of the published version. */
+  /** The unprotected tasks of the published version, without the agents' findings. */
   get taskReport(): TaskReport {
     return this.#candidates.taskReport;
   }

@@ -43,7 +43,7 @@ export interface LiveFeedDeps {
   readonly hub: Hub;
   graph(windowSeconds: number): Promise<{ graph: GraphView; connected: number }>;
   rollouts(): readonly RolloutView[];
-  unprotectedTasks(): number;
+  unprotectedTasks(): Promise<number>;
   readonly timers: Timers;
   readonly log: Log;
 }
@@ -179,7 +179,7 @@ export class LiveFeed {
     const hosts = latest?.facts.hostCount ?? 0;
     const mesh = { version: latest?.position.version ?? 0, hosts, connected };
     const rollouts = this.#deps.rollouts().slice(0, ROLLOUTS_LISTED_MAX);
-    const unprotectedTasks = this.#deps.unprotectedTasks();
+    const unprotectedTasks = await this.#deps.unprotectedTasks();
     return JSON.stringify({ graph, mesh, rollouts, unprotectedTasks } satisfies LiveView);
   }
 }

@@ -21,14 +21,14 @@ import {
   type OperatorEnv,
   onlyOperators,
 } from "../http/require-operator.ts";
-import type { OperatorRoutesDeps } from "../http/routes/operators.ts";
+import { type OperatorRoutesDeps, taskReportOf } from "../http/routes/operators.ts";
 import type { Hub } from "../push/hub.ts";
 import type { ServerMeter } from "./server-meter.ts";
 import { targetsOf } from "./targets.ts";
 
 export interface MetricsRoutesDeps
   extends OperatorAuthDeps,
-    Pick<OperatorRoutesDeps, "mesh" | "sources"> {
+    Pick<OperatorRoutesDeps, "mesh" | "meshSessions" | "sources"> {
   readonly hub: Hub;
   readonly issuer: Issuer;
   readonly meter: ServerMeter;
@@ -111,13 +111,14 @@ function hostFamilies({ hub, isReady }: MetricsRoutesDeps): Family[] {
   ];
 }
 
-async function sourceFamilies({ mesh, sources, store }: MetricsRoutesDeps): Promise<Family[]> {
+async function sourceFamilies(deps: MetricsRoutesDeps): Promise<Family[]> {
+  const { sources, store } = deps;
   return [
     familyOf(
       "ironmesh_server_unprotected_tasks",
       "gauge",
       "Selected tasks that lack their identity, or the policies of a declared port.",
-      mesh.taskReport.unprotected,
+      (await taskReportOf(deps)).unprotected,
     ),
     familyOf(
       "ironmesh_server_unreachable_sources",

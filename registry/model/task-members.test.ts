@@ -16,6 +16,7 @@ import { refusalOf } from "../traffic/edge-admission.ts";
 import { HostCapabilities } from "./host-capabilities.ts";
 import { MeshIndex } from "./mesh-index.ts";
 import { withTaskMembers } from "./task-members.ts";
+import { withHostProblems } from "./task-report.ts";
 import { UnitBuilder } from "./units.ts";
 
 const ours = (kind: string, name: string, spec: object): ResourceDocument => ({
@@ -89,6 +90,7 @@ function meshOf(documents: readonly ResourceDocument[], tasks: readonly Discover
     endpoints: view.value.endpoints.get("api.default.mesh"),
     reasons: report.problems.map(({ reason }) => reason),
     unprotected: report.unprotected,
+    report,
   };
 }
 
@@ -115,7 +117,7 @@ test("each selected task is a Workload on its host, and an endpoint with the tas
 });
 
 test("without tasks the service stays declared", () => {
-  expect(meshOf([rule()], [])).toEqual({
+  expect(meshOf([rule()], [])).toMatchObject({
     sent: [],
     endpoints: [],
     reasons: ["selects no task at present"],
@@ -222,6 +224,19 @@ test("a selector takes one absolute Marathon id", () => {
     checkResource(rule("api", { mesos: { principal: "marathon", ...more } })).problems[0]?.reason;
   expect(reasonOf({ pod: "api.shop" })).toContain("absolute Marathon id");
   expect(reasonOf({ pod: "/api", name: "api" })).toContain("at most one");
+});
+
+test("a host's findings count once, and only for its own started tasks", () => {
+  const { sent, report } = meshOf([rule()], [task(1), task(2, { isPending: true })]);
+  const taskProblems = [...sent, ...sent].map(({ metadata }) => ({
+    workload: `default/${metadata.name}`,
+    reason: "no cgroup",
+  }));
+  expect(withHostProblems(report, [{ name: "vm2", taskProblems }])).toEqual(report);
+  expect(withHostProblems(report, [{ name: "vm1", taskProblems }])).toMatchObject({
+    unprotected: 1,
+    problems: [{ severity: "error", reason: "task f/1 is not protected on host vm1: no cgroup" }],
+  });
 });
 
 const DB = rule("db", { mesos: { principal: "marathon", name: "db" } });

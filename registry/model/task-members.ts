@@ -27,21 +27,12 @@ import { labelsMatch } from "../../agent/policy/match/labels.ts";
 import { fairShares } from "../catalog/fair-shares.ts";
 import { selectsTask } from "../catalog/task-selection.ts";
 import type { HostRecord, MeshState, StoredResource } from "../store/store.ts";
+import { boundedProblems, NO_TASKS, type StartedTask, type TaskReport } from "./task-report.ts";
 
 const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 /** A service's endpoints must fit into one config unit, and all Workloads into one version. */
 const TASKS_PER_RULE_MAX = 1_000;
 const TASKS_MAX = 10_000;
-const PROBLEMS_PER_RULE_MAX = 10;
-
-export interface TaskReport {
-  /** The number of selected tasks that lack their identity, or the policies of a declared port. */
-  readonly unprotected: number;
-  /** Errors for those tasks, then warnings. A TaskWorkload lists a bounded number of each. */
-  readonly problems: readonly Problem[];
-}
-
-export const NO_TASK_PROBLEMS: TaskReport = { unprotected: 0, problems: [] };
 
 export interface TaskMembers {
   /** The state plus a Workload for each task that has an identity. */
@@ -59,7 +50,7 @@ export function withTaskMembers(state: MeshState): TaskMembers {
   const rules = state.resources
     .filter(({ document }) => document.kind === "TaskWorkload")
     .sort((a, b) => (ageOf(a.document) < ageOf(b.document) ? -1 : 1));
-  if (rules.length === 0) return { state, unready: new Set(), report: NO_TASK_PROBLEMS };
+  if (rules.length === 0) return { state, unready: new Set(), report: NO_TASKS };
   const members = new Members(state);
   // A new task must not take the slot or the static port of one that still runs.
   let left = (state.tasks ?? []).toSorted((a, b) => Number(!b.isPending) - Number(!a.isPending));
@@ -71,8 +62,8 @@ export function withTaskMembers(state: MeshState): TaskMembers {
   });
   members.divideHosts(selections);
   for (const { rule, selected } of selections) members.add(rule, selected);
-  const { unready, unprotected, problems, workloads } = members;
-  const report = { unprotected, problems };
+  const { unready, unprotected, problems, started, workloads } = members;
+  const report = { unprotected, problems, started };
   return { state: { ...state, resources: [...state.resources, ...workloads] }, unready, report };
 }
 
@@ -97,6 +88,7 @@ class Members {
   readonly workloads: StoredResource[] = [];
   readonly unready = new Set<string>();
   readonly problems: Problem[] = [];
+  readonly started = new Map<string, StartedTask>();
   unprotected = 0;
   readonly #names = new Set<string>();
   readonly #hostsAt = new Map<string, HostRecord[]>();
@@ -157,18 +149,28 @@ class Members {
       this.unprotected += Math.min(1, reasons.length);
       if (workload === undefined) continue;
       addWorkload(workload);
-      if (!task.isReady) this.unready.add(nameOf(workload));
+      this.#track(rule, task, workload, reasons.length > 0);
       warnings.push(...undeclaredPorts(task, this.#portsOf(workload)));
     }
     this.#report(rule, "error", errors);
     this.#report(rule, "warning", [...new Set(warnings)]);
   }
 
+  #track(
+    rule: ResourceDocument,
+    task: DiscoveredTask,
+    workload: ResourceDocument,
+    hasError: boolean,
+  ): void {
+    const { hosts, process } = readWorkload(workload);
+    if (!task.isReady) this.unready.add(nameOf(workload));
+    // A task without processes of its own shares those of another task.
+    if (!hasError && !task.isPending && processesOf(process).length > 0)
+      this.started.set(nameOf(workload), { id: task.id, host: hosts[0], rule: titleOf(rule) });
+  }
+
   #report(rule: ResourceDocument, severity: Problem["severity"], reasons: string[]): void {
-    const more = reasons.splice(PROBLEMS_PER_RULE_MAX).length;
-    if (more > 0) reasons.push(`has ${more} more ${severity}s`);
-    for (const reason of reasons)
-      this.problems.push({ document: titleOf(rule), path: "", reason, severity });
+    this.problems.push(...boundedProblems(titleOf(rule), severity, reasons));
   }
 
   #workloadForTask(

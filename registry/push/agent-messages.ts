@@ -9,7 +9,7 @@ import { type AgentMessage, STORAGE_PROBLEM_CHARS_MAX } from "../../agent/api/se
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { decisionReply } from "./decision-message.ts";
 import { edgeReport } from "./edge-message.ts";
-import { reportReply } from "./report-message.ts";
+import { reportReply, taskProblems } from "./report-message.ts";
 import { rolloutReport } from "./rollout-message.ts";
 import { stageReport } from "./staging/stage-message.ts";
 import { tapReply } from "./tap-message.ts";
@@ -54,6 +54,7 @@ const message = z.discriminatedUnion("type", [
   }),
   z.strictObject({ type: z.literal("ack"), ...position, storage: storage.optional() }),
   z.strictObject({ type: z.literal("storage"), storage }),
+  z.strictObject({ type: z.literal("tasks"), problems: taskProblems }),
   edgeReport,
   reportReply,
   rolloutReport,

@@ -13,7 +13,7 @@
 import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
 import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type { EdgeReport } from "../../agent/api/session/edges.ts";
-import type { HostReport } from "../../agent/api/session/host-report.ts";
+import type { HostReport, TaskProblemsReport } from "../../agent/api/session/host-report.ts";
 import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
 import type { RevocationsReply } from "../../agent/api/session/revocations.ts";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
@@ -187,6 +187,8 @@ export class AgentSession {
   #running: Position | undefined;
   #nack: Nack | undefined;
   #storage: StorageReport | undefined;
+  /** The agent's latest report. */
+  taskProblems: TaskProblemsReport["problems"] | undefined;
   #agentVersion = "";
   #members: MemberFeed | undefined;
   readonly #credentials = new CredentialOffer();
@@ -250,6 +252,7 @@ export class AgentSession {
     else if (
       message.value.type === "edges" ||
       message.value.type === "rollouts" ||
+      message.value.type === "tasks" ||
       message.value.type === "stage"
     )
       this.#onReport(message.value);
@@ -274,9 +277,10 @@ export class AgentSession {
     else if (this.#isAdmitted) this.#deps.changed(this);
   }
 
-  #onReport(report: EdgeReport | RolloutReport | StageReport): void {
+  #onReport(report: TaskProblemsReport | EdgeReport | RolloutReport | StageReport): void {
     if (this.#state === "awaiting_hello") this.close(CLOSE.badMessage, "traffic before hello");
     else if (this.#state === "pending") return;
+    else if (report.type === "tasks") this.taskProblems = report.problems;
     else if (report.type === "edges") this.#deps.onEdgeReport?.(this.host, report);
     else if (report.type === "stage") this.#deps.onStageReport?.(this.host, report);
     else this.#deps.onRolloutReport?.(this.host, report);

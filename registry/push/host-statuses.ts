@@ -7,6 +7,7 @@ import { STORAGE_PROBLEM_CHARS_MAX } from "../../agent/api/session/session.ts";
 import type { MeshState } from "../store/store.ts";
 import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "./agent-messages.ts";
 import type { Hub } from "./hub.ts";
+import { taskProblems } from "./report-message.ts";
 
 export interface HostStatusDeps {
   readonly hub: Hub;
@@ -38,6 +39,7 @@ export function hostStatuses(
       ...(nack === undefined ? {} : { nack: { version: nack.version, reasons: nack.reasons } }),
       unstoredFrom: status?.storage?.unstoredFrom,
       storageProblem: status?.storage?.problem,
+      taskProblems: hub.sessionOf(name)?.taskProblems,
       certificateExpiresAtMs: hub.certificateExpiryOf(name),
       // A host without a session may have been upgraded since it announced its capabilities.
       ...(status?.isConnected ? closedAt(hub, name) : {}),
@@ -53,8 +55,8 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "failClosed">
   return closed.length === 0 ? {} : { failClosed: closed };
 }
 
-/** A host that announces no capabilities fails closed on every policy, and must not fill a response. */
-const CLOSED_MAX = 10;
+/** A host can fail closed on every policy, or fail to match every task. It must not fill a response. */
+const LISTED_MAX = 10;
 
 export const wallTime = z.number().min(0).max(1e15);
 const version = z.int().nonnegative();
@@ -68,6 +70,7 @@ export const sessionStatus = z.strictObject({
   ackedVersion: version.optional(),
   unstoredFrom: version.optional(),
   storageProblem: z.string().max(STORAGE_PROBLEM_CHARS_MAX).optional(),
+  taskProblems: taskProblems.optional(),
   nack: z.strictObject({ version, reasons: reasons.readonly() }).optional(),
   certificateExpiresAtMs: wallTime.optional(),
   failClosed: z
@@ -85,7 +88,11 @@ export function connectedHosts(epoch: number, deps: HostStatusDeps) {
   const since = new Map(hub.statuses().map((one) => [one.host, one.since]));
   return hostStatuses({ epoch, hosts: hub.latest?.hosts ?? [] }, deps).flatMap(
     ({ name, isConnected, address: _, clockAheadMs: __, failClosed, ...facts }) => {
-      const status: SessionStatus = { ...facts, failClosed: failClosed?.slice(0, CLOSED_MAX) };
+      const status: SessionStatus = {
+        ...facts,
+        taskProblems: facts.taskProblems?.slice(0, LISTED_MAX),
+        failClosed: failClosed?.slice(0, LISTED_MAX),
+      };
       return isConnected ? { name, sinceMs: since.get(name) ?? 0, status } : [];
     },
   );
@@ -108,6 +115,7 @@ export function withSession(status: HostStatus, session: SessionStatus | undefin
     ackedVersion,
     unstoredFrom: session.unstoredFrom,
     storageProblem: session.storageProblem,
+    taskProblems: session.taskProblems,
     certificateExpiresAtMs: expiries.length === 0 ? undefined : Math.max(...expiries),
     ...(nack && { nack }),
     ...(failClosed && { failClosed }),

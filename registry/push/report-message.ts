@@ -5,6 +5,7 @@ import {
   REPORT_CERTIFICATES_MAX,
   REPORT_PROBLEMS_MAX,
   REPORT_TEXT_CHARS_MAX,
+  TASK_PROBLEMS_MAX,
 } from "../../agent/api/session/host-report.ts";
 
 /** The bound also keeps a time within the range of a Date. */
@@ -25,6 +26,11 @@ export const hostReport = z.object({
     .array(z.object({ identity: z.string().max(1_024), notAfterMs: amount }))
     .max(REPORT_CERTIFICATES_MAX),
 });
+
+export const taskProblems = z
+  .array(z.strictObject({ workload: z.string().max(128), reason: text }))
+  .max(TASK_PROBLEMS_MAX)
+  .readonly();
 
 export const reportReply = z.strictObject({
   type: z.literal("report"),

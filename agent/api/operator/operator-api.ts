@@ -5,6 +5,7 @@
 import type { Problem } from "../../base/result.ts";
 import type { GatewayApiStatus } from "../gateway-api/status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
+import type { TaskProblemsReport } from "../session/host-report.ts";
 import type { CaWarning, FailClosedResource } from "../session/session.ts";
 import type { StagedView } from "../staging/staged-change.ts";
 import type { LoggedRecord } from "./audit.ts";
@@ -373,6 +374,8 @@ export interface HostStatus {
    * them fully. Absent: none.
    */
   readonly failClosed?: readonly FailClosedResource[];
+  /** As its agent reports them. Another server passes on only the first ten. */
+  readonly taskProblems?: TaskProblemsReport["problems"] | undefined;
   /**
    * Clones: other machines that presented this host's certificate and were rejected, latest last.
    */

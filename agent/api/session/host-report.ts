@@ -35,3 +35,13 @@ export interface ReportReply {
   readonly result?: HostReport | undefined;
   readonly error?: string | undefined;
 }
+
+/** A host has fewer workloads than this. */
+export const TASK_PROBLEMS_MAX = 100;
+
+/** The host's tasks that the redirect cannot match. It replaces the session's previous report. */
+export interface TaskProblemsReport {
+  readonly type: "tasks";
+  /** `workload` is `NAMESPACE/NAME`. */
+  readonly problems: readonly { readonly workload: string; readonly reason: string }[];
+}

@@ -11,7 +11,7 @@ import type { DecisionResponse } from "./decisions.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { EdgeReport } from "./edges.ts";
 import type { MemberChange, PoolTags } from "./gossip.ts";
-import type { ReportReply } from "./host-report.ts";
+import type { ReportReply, TaskProblemsReport } from "./host-report.ts";
 import type { RevocationsMessage, RevocationsReply, Summary } from "./revocations.ts";
 import type { ServerList } from "./server-list.ts";
 import type { TapReply } from "./taps.ts";
@@ -287,6 +287,7 @@ export type AgentMessage =
       readonly version: number;
       readonly reasons: readonly string[];
     }
+  | TaskProblemsReport
   /** Every few seconds while there is traffic; see edges.ts. */
   | EdgeReport
   /** Every second or so while a rollout has requests for both versions. */

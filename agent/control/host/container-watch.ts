@@ -101,6 +101,15 @@ export class ContainerWatch {
       );
   }
 
+  /** The warning, if any, as one sentence for each workload that it affects. */
+  get unresolved(): readonly string[] {
+    const { warning } = this;
+    if (warning === undefined) return [];
+    return [...this.#needed.values()].map(
+      (workload) => `workload ${workload}: its container cannot be looked up: ${warning.hint}`,
+    );
+  }
+
   get warning(): AgentWarning | undefined {
     const names = this.#wanted.join(", ");
     const found = `containers that Workloads name (${names}) use the host's identity`;

@@ -22,6 +22,7 @@ import { LazyProbes, type ProbesDeps } from "./lazy-probes.ts";
 import { type HostDns, ResolverWatcher } from "./resolver-watcher.ts";
 import { SelectorPublisher } from "./selector-publisher.ts";
 import { TaskNetworks } from "./task-networks.ts";
+import { TaskProblems, type TaskProblemsDeps } from "./task-problems.ts";
 
 export interface HostDeps {
   readonly clock: Clock;
@@ -41,6 +42,7 @@ export interface HostDeps {
   readonly redirectedCalls: ConstructorParameters<typeof HostRedirect>[2]["redirectedCalls"];
   onResolvers(names: HostDns): void;
   readonly reportReadiness: ProbesDeps["report"];
+  readonly reportTasks: TaskProblemsDeps["send"];
   /** True in an old process, which must leave the firewall to its successor. */
   isReplaced(): boolean;
 }
@@ -53,6 +55,7 @@ export interface HostComponents {
   readonly portConflicts: PortConflictWatcher;
   readonly containers: ContainerWatch;
   readonly taskNetworks: TaskNetworks;
+  readonly taskProblems: TaskProblems;
   readonly probes: LazyProbes;
   /** Call it when the kernel reports a change of the host's network. */
   onChanged(): void;
@@ -112,6 +115,20 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
       redirect.hostChanged();
     },
   });
+  const taskProblems = new TaskProblems({
+    timers,
+    read: () => {
+      const { missing = [], conflicts = [] } = redirect.status;
+      return [
+        ...taskNetworks.conflicts,
+        ...conflicts,
+        ...missing,
+        ...containers.missing,
+        ...containers.unresolved,
+      ];
+    },
+    send: deps.reportTasks,
+  });
   const probes = new LazyProbes(options.execProbes, {
     ...common,
     hostAddresses,
@@ -133,6 +150,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     portConflicts,
     containers,
     taskNetworks,
+    taskProblems,
     probes,
     onChanged,
   };

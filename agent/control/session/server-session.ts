@@ -14,7 +14,7 @@ import type { DecisionResponse } from "../../api/session/decisions.ts";
 import type { DeltaMessage } from "../../api/session/deltas.ts";
 import type { EdgeReport } from "../../api/session/edges.ts";
 import type { MemberChange } from "../../api/session/gossip.ts";
-import type { HostReport } from "../../api/session/host-report.ts";
+import type { HostReport, TaskProblemsReport } from "../../api/session/host-report.ts";
 import { RESTORE_CLOSE_CODE } from "../../api/session/restore.ts";
 import {
   type AgentMessage,
@@ -207,7 +207,7 @@ export class ServerSession {
   }
 
   /** Returns false if no server is connected. The report is then dropped. */
-  report(report: EdgeReport | RolloutReport | StageReport): boolean {
+  report(report: EdgeReport | RolloutReport | StageReport | TaskProblemsReport): boolean {
     const attempt = this.#attempt;
     if (attempt === undefined || this.#status.state !== "open") return false;
     this.#send(attempt, report);

@@ -64,11 +64,6 @@ export function stateFamilies(facts: AgentFacts): Family[] {
       status.warnings.some(({ code }) => code === "state_write_failed"),
     ),
     gauge(
-      "ironmesh_workload_problems",
-      "Workloads and tasks whose processes or ports the redirect cannot match.",
-      (status.redirect.missing?.length ?? 0) + (status.redirect.conflicts?.length ?? 0),
-    ),
-    gauge(
       "ironmesh_open_connections",
       "Open connections from apps and peers.",
       status.openConnections,

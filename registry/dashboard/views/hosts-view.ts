@@ -10,7 +10,7 @@ import type {
 } from "../../../agent/api/operator/page-views.ts";
 import type { HostReport } from "../../../agent/api/session/host-report.ts";
 import { workloadsByHost } from "../../http/routes/hosts.ts";
-import type { OperatorRoutesDeps } from "../../http/routes/operators.ts";
+import { type OperatorRoutesDeps, taskReportOf } from "../../http/routes/operators.ts";
 import { withoutUrlSecrets } from "../../model/redact.ts";
 import { hostStatuses, withSession } from "../../push/host-statuses.ts";
 import type { HostRecord, MeshState } from "../../store/store.ts";
@@ -31,7 +31,7 @@ const TASK_ERRORS_MAX = 20;
 
 export interface HostsDeps
   extends CertificatesDeps,
-    Pick<OperatorRoutesDeps, "mesh" | "traffic" | "members" | "flappingAddress"> {
+    Pick<OperatorRoutesDeps, "mesh" | "meshSessions" | "traffic" | "members" | "flappingAddress"> {
   /** Hosts with a session at another server. It may reject. */
   seenByOthers(): Promise<Iterable<string>>;
 }
@@ -42,7 +42,7 @@ export async function hostsPage(deps: HostsDeps): Promise<HostsPage> {
     ...row,
     problems: row.problems.slice(0, 1).map((text) => text.slice(0, LISTED_CHARS_MAX)),
   }));
-  const taskErrors = deps.mesh.taskReport.problems
+  const taskErrors = (await taskReportOf(deps)).problems
     .filter(({ severity }) => severity === "error")
     .slice(0, TASK_ERRORS_MAX)
     .map(({ document, reason }) => `${document}: ${reason}`);

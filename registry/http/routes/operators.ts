@@ -30,6 +30,7 @@ import { WORK_MAX, WorkLimit } from "../../changes/work-limit.ts";
 import { applyOrStage, type StagedApplyDeps } from "../../controllers/staging/staged-apply.ts";
 import { hasStatus, statusesOf } from "../../diagnose/gateway-api/statuses.ts";
 import type { EditCheck } from "../../model/edits.ts";
+import { type TaskReport, withHostProblems } from "../../model/task-report.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
 import type { HostStatusDeps } from "../../push/host-statuses.ts";
 import type { MeshSessions } from "../../push/mesh-sessions.ts";
@@ -345,13 +346,28 @@ async function validGroupTokenOf(
   return token !== undefined && isUsable(token, clock.wallMs()) ? { validGroupToken: id } : {};
 }
 
+/** The unprotected tasks, including those that the agents at all servers report. */
+export async function taskReportOf({
+  mesh,
+  meshSessions,
+  hub: { latest },
+}: Pick<OperatorRoutesDeps, "mesh" | "meshSessions" | "hub">): Promise<TaskReport> {
+  const report = mesh.taskReport;
+  if (report.started.size === 0 || latest === undefined) return report;
+  const { hosts } = await meshSessions.statuses({ ...latest.position, hosts: latest.hosts });
+  return withHostProblems(report, hosts);
+}
+
 async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
   const { store } = deps;
   const state = await store.state();
   const { epoch, version } = state;
   const { hosts, missing } = await deps.meshSessions.statuses(state);
   const [failure, auditFailures] = [deps.storeFailure(), deps.auditFailures()];
-  const [sources, taskProblems] = [deps.sources(state), deps.mesh.taskReport.problems];
+  const [sources, taskProblems] = [
+    deps.sources(state),
+    withHostProblems(deps.mesh.taskReport, hosts).problems,
+  ];
   return {
     epoch,
     version,

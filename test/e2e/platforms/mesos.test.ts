@@ -265,12 +265,25 @@ suite("Mesos tasks", () => {
     expect([...calls].sort()).toEqual(["GET_EXECUTORS", "GET_HEALTH", "SUBSCRIBE"]);
   });
 
+  test("are an error while their cgroup has no class id, as without the isolator", async () => {
+    const cgroup = `/sys/fs/cgroup/net_cls/${mesos.a.cgroupRoot}/*/net_cls.classid`;
+    const onA = async (script: string) =>
+      (await mesh.hosts.run("a", ["sh", "-c", script], { uid: 0 })).stdout;
+    await untilText("1", () => onA(`ls ${cgroup} | wc -l`));
+    const classId = Number(await onA(`cat ${cgroup}`));
+    await onA(`echo 0 | tee ${cgroup}`);
+    await untilUnprotected(mesh, 1, "is not protected on host a: this host has no cgroup");
+    await onA(`echo ${classId} | tee ${cgroup}`);
+    await untilUnprotected(mesh, 0);
+    await untilText("200 api.1 called by front", () => callFrom("front.1", "api"));
+  });
+
   test("keep their identities while the master is down, across server and agent restarts", async () => {
     await untilUnprotected(mesh, 0);
     for (const cluster of Object.values(mesos)) cluster.signalRelay("SIGKILL");
     await mesh.kill("server");
     mesh.startServer();
-    await untilText("UNREACHABLE", () => mesh.meshctl("status"));
+    await untilText("UNREACHABLE", async () => (await mesh.operate("status")).stdout);
     await mesh.apply(rule("later", "a")); // creates a new config version from the stored state
     expect(await callFrom("front.1", "api")).toBe("200 api.1 called by front");
     await mesh.kill("a");
@@ -289,6 +302,5 @@ suite("Mesos tasks", () => {
     await launch("other.1", "a", 31_007);
     expect(await classIds()).toBe(before);
     await untilText("403", () => callFrom("other.1", "api"));
-    expect(await mesh.metric("a", "ironmesh_workload_problems")).toBe(1);
   });
 });

@@ -17,6 +17,7 @@ import {
   ServerFiles,
   TASK_APP,
   untilText,
+  untilUnprotected,
 } from "../support/platforms.ts";
 import { UID } from "../support/ports.ts";
 
@@ -219,6 +220,7 @@ suite("Nomad tasks", () => {
       conflicts: [],
     });
     expect(await statusOf("b")).toMatchObject({ missing: [], conflicts: [] });
+    await untilUnprotected(mesh, 1, "TaskWorkload default/v1-host: task");
   });
 
   test("reject plaintext at their host ports, and `check` reports the unprotected bridge addresses", async () => {
@@ -226,7 +228,7 @@ suite("Nomad tasks", () => {
     // acknowledgement follows that update.
     await untilText("true", async () => {
       const { version, hosts } = JSON.parse(
-        await mesh.meshctl("status", "-o", "json"),
+        (await mesh.operate("status", "-o", "json")).stdout,
       ) as MeshStatus;
       return `${hosts.every(({ ackedVersion }) => ackedVersion === version)}`;
     });

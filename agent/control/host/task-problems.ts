@@ -1,0 +1,68 @@
+// Tells the config server about tasks whose processes or ports the redirect cannot match. Only the
+// task's own host can see that. See ADR 144.
+import { REPORT_TEXT_CHARS_MAX, type TaskProblemsReport } from "../../api/session/host-report.ts";
+import type { Timer, Timers } from "../../base/clock.ts";
+import type { LocalWorkload } from "../../policy/local-workload.ts";
+
+const POLL_INTERVAL_MS = 1_000;
+/** A problem counts after this many polls, because every task lacks its cgroup briefly at its start and end. */
+const POLLS_MIN = 10;
+
+export interface TaskProblemsDeps {
+  readonly timers: Timers;
+  /** The host's problems, each as `workload NAMESPACE/NAME: REASON`. */
+  read(): readonly string[];
+  /** Drops the report if there is no session. */
+  send(report: TaskProblemsReport): void;
+}
+
+export class TaskProblems {
+  readonly #deps: TaskProblemsDeps;
+  #workloads: readonly string[] = [];
+  /** The number of consecutive polls with a problem, by workload. */
+  #polls = new Map<string, number>();
+  #pollsSinceSent = 0;
+  #sent = "[]";
+  #timer: Timer | undefined;
+
+  constructor(deps: TaskProblemsDeps) {
+    this.#deps = deps;
+  }
+
+  /** Polls while the host has tasks. */
+  update(workloads: readonly Pick<LocalWorkload, "namespace" | "name" | "task">[]): void {
+    this.#workloads = workloads.flatMap(({ namespace, name, task }) =>
+      task === undefined ? [] : `${namespace}/${name}`,
+    );
+    this.#schedule();
+  }
+
+  stop(): void {
+    this.#timer?.cancel();
+  }
+
+  #schedule(): void {
+    if (this.#workloads.length > 0)
+      this.#timer ??= this.#deps.timers.after(POLL_INTERVAL_MS, () => this.#poll());
+  }
+
+  #poll(): void {
+    const texts = this.#deps.read();
+    const found = this.#workloads.flatMap((workload) => {
+      const prefix = `workload ${workload}: `;
+      const reason = texts.find((text) => text.startsWith(prefix))?.slice(prefix.length);
+      return reason ? { workload, reason: reason.slice(0, REPORT_TEXT_CHARS_MAX) } : [];
+    });
+    const pollsOf = (workload: string): number => this.#polls.get(workload) ?? 0;
+    this.#polls = new Map(found.map(({ workload }) => [workload, pollsOf(workload) + 1]));
+    const problems = found.filter(({ workload }) => pollsOf(workload) >= POLLS_MIN);
+    // A new session begins without problems, so they are repeated.
+    const isDue = problems.length > 0 && ++this.#pollsSinceSent >= POLLS_MIN;
+    if (isDue || JSON.stringify(problems) !== this.#sent) {
+      this.#deps.send({ type: "tasks", problems });
+      [this.#sent, this.#pollsSinceSent] = [JSON.stringify(problems), 0];
+    }
+    this.#timer = undefined;
+    this.#schedule();
+  }
+}
