@@ -3,7 +3,7 @@ import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { ConsulAccess } from "../store/open-consul.ts";
 import { consulSource } from "./consul.ts";
 import { kubernetesSource } from "./kubernetes.ts";
-import { MesosSource } from "./mesos.ts";
+import { MesosSource } from "./mesos/mesos.ts";
 import { NomadSource } from "./nomad.ts";
 import type { Source, SourceDeps } from "./source.ts";
 import type { SourceConfig } from "./sources-file.ts";

@@ -8,7 +8,7 @@ import {
   mesosEvent,
   mesosExecutor,
   mesosTask,
-} from "../../../registry/sources/mesos-messages.ts";
+} from "../../../registry/sources/mesos/mesos-messages.ts";
 import { ADDRESS, eventually, Hosts } from "../../support/hosts/hosts.ts";
 import { MesosMaster } from "../../support/server/mesos-master.ts";
 import { marathonApp, marathonPod } from "../../support/server/mesos-messages.ts";

@@ -1,8 +1,7 @@
 // Discovery source for Mesos. Subscribes to the leading master with SUBSCRIBE of the operator API
 // v1 (https://mesos.apache.org/documentation/latest/operator-http-api/). Each subscription starts
 // with a complete snapshot.
-import { MesosCluster } from "./mesos-cluster.ts";
-import { executorsResponse, mesosEvent } from "./mesos-messages.ts";
+
 import {
   type Call,
   PlatformClient,
@@ -11,10 +10,12 @@ import {
   RESPONSE_BYTES_MAX,
   readCredential,
   unexpected,
-} from "./platform-client.ts";
-import { readRecords } from "./records.ts";
-import { pause, type Sink, type Source, type SourceDeps, SourceFailure } from "./source.ts";
-import type { MesosConfig } from "./sources-file.ts";
+} from "../platform-client.ts";
+import { readRecords } from "../records.ts";
+import { pause, type Sink, type Source, type SourceDeps, SourceFailure } from "../source.ts";
+import type { MesosConfig } from "../sources-file.ts";
+import { MesosCluster } from "./mesos-cluster.ts";
+import { executorsResponse, mesosEvent } from "./mesos-messages.ts";
 
 /** Masters redirect to each other during an election. */
 const REDIRECTS_MAX = 3;

@@ -11,11 +11,11 @@ import {
   type TestTask,
   taskOf,
   wire,
-} from "../../test/support/server/mesos-messages.ts";
+} from "../../../test/support/server/mesos-messages.ts";
+import type { Part } from "../source.ts";
+import { KEEP_EMPTY_MS } from "../task-services.ts";
 import { MesosCluster } from "./mesos-cluster.ts";
 import { mesosEvent } from "./mesos-messages.ts";
-import type { Part } from "./source.ts";
-import { KEEP_EMPTY_MS } from "./task-services.ts";
 
 const [ONE, TWO] = ["10.0.0.1", "10.0.0.2"];
 const NOTHING: Part = { services: [], tasks: [], notes: [] };

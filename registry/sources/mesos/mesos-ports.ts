@@ -1,6 +1,6 @@
 // Finds the addresses, service ports and VIPs of a Mesos task's ports. Pure. Follows Marathon's
 // PortDiscovery.scala, and dcos_net_mesos_listener.erl of DC/OS.
-import { type MesosResources, pairsOf, type TrackedTask } from "./mesos-messages.ts";
+
 import {
   PORT_LABEL,
   PORTS_PER_TASK_MAX,
@@ -8,7 +8,8 @@ import {
   portOf,
   serviceName,
   type TaskPort,
-} from "./task-services.ts";
+} from "../task-services.ts";
+import { type MesosResources, pairsOf, type TrackedTask } from "./mesos-messages.ts";
 
 type Labels = ReadonlyMap<string, string>;
 

@@ -1,6 +1,8 @@
 // Tracks a Mesos cluster's state from one subscription: the SUBSCRIBED snapshot and the events
 // after it. Pure.
-import { advertisableAddress } from "../catalog/addresses.ts";
+import { advertisableAddress } from "../../catalog/addresses.ts";
+import type { Part } from "../source.ts";
+import { type FoundTask, partOfTasks, storedTasks } from "../task-services.ts";
 import {
   type MesosAgent,
   type MesosEvent,
@@ -11,8 +13,6 @@ import {
   type TrackedTask,
 } from "./mesos-messages.ts";
 import { foundTask, hasCustomExecutor, isInPod, rootContainerOf } from "./mesos-task.ts";
-import type { Part } from "./source.ts";
-import { type FoundTask, partOfTasks, storedTasks } from "./task-services.ts";
 
 /** A task in any other state has ended, or is unreachable; the master announces an unreachable task anew when it returns. */
 const ALIVE = ["TASK_STAGING", "TASK_STARTING", "TASK_RUNNING", "TASK_KILLING"];
