@@ -199,7 +199,11 @@ function hostPortsOf(detail: Detail) {
       ...DynamicPorts.map((port) => ({ ...port, HostIP, task, isStatic: false })),
     ]),
   );
-  return [...ofGroup, ...ofTasks]
+  // Nomad repeats the tasks' ports among the shared ones, without their task and kind.
+  const distinct = new Map(
+    [...ofGroup, ...ofTasks].map((port) => [`${port.HostIP} ${port.Value}`, port]),
+  );
+  return [...distinct.values()]
     .filter(({ Value }) => portOf(`${Value}`) !== undefined)
     .slice(0, PORTS_PER_TASK_MAX);
 }

@@ -18,6 +18,7 @@ import {
   ServerFiles,
   servicePorts,
   sourceOf,
+  untilAcked,
   untilText,
   untilUnprotected,
 } from "../support/platforms.ts";
@@ -135,6 +136,7 @@ suite("Mesos tasks", () => {
     await untilText("403", () => asClient(mesh, "http://api/"));
     // The executor's health check connects the same way.
     expect(await callFrom("front.1", "127.0.0.1:31002")).toBe("200 front.1 called by front");
+    await untilAcked(mesh);
     const plain = await plainCall(31_001);
     expect([plain.stdout, plain.code === 0]).toEqual(["", false]);
     await untilUnprotected(mesh, 0);
@@ -172,6 +174,7 @@ suite("Mesos tasks", () => {
     await launch("main", "b", 31_013, { pod: "/prod/cart" });
     await untilText("200 main called by front", () => callFrom("front.1", "cart"));
     await untilText("200 main called by cart", () => callFrom("main", "cart"));
+    await untilAcked(mesh);
     expect((await plainCall(31_013)).stdout).toBe("");
     await untilUnprotected(mesh, 0);
     await end("main");

@@ -3,7 +3,6 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, realpathSync } from "node:fs";
-import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { cgroupRoot } from "../../../agent/os/host/slice.ts";
 import { ADDRESS, type Hosts } from "../../support/hosts/hosts.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
@@ -16,6 +15,7 @@ import {
   PLATFORMS,
   ServerFiles,
   TASK_APP,
+  untilAcked,
   untilText,
   untilUnprotected,
 } from "../support/platforms.ts";
@@ -224,14 +224,7 @@ suite("Nomad tasks", () => {
   });
 
   test("reject plaintext at their host ports, and `check` reports the unprotected bridge addresses", async () => {
-    // Mesh hosts can reach a new task before its host has updated the rules. The config
-    // acknowledgement follows that update.
-    await untilText("true", async () => {
-      const { version, hosts } = JSON.parse(
-        (await mesh.operate("status", "-o", "json")).stdout,
-      ) as MeshStatus;
-      return `${hosts.every(({ ackedVersion }) => ackedVersion === version)}`;
-    });
+    await untilAcked(mesh);
     for (const name of ["docker-host", "docker-bridge", "docker-cni", "exec-cni"]) {
       const { AllocatedResources } = JSON.parse(
         await request("GET", `/v1/allocation/${await allocationOf(name)}`),

@@ -18,6 +18,7 @@ import {
   servicePorts,
   sourceOf,
   TASK_APP,
+  untilAcked,
   untilText,
   untilUnprotected,
 } from "../support/platforms.ts";
@@ -233,9 +234,14 @@ suite("Nomad allocations", () => {
     const Networks = [{ ReservedPorts: [{ Label: "http", Value: 27_018 }] }];
     await submit("old", {
       group: { Networks: [], Services: [] },
-      task: { Resources: { Networks } },
+      task: {
+        Resources: { Networks },
+        Services: [{ Name: "old-found", Provider: "nomad", PortLabel: "http" }],
+      },
     });
     await untilText("200 old called by client", () => asClient(mesh, "http://old/"));
+    expect(await servicePorts(mesh, "old-found")).toEqual([80, 27_018]);
+    await untilAcked(mesh);
     const plain = ["curl", "-sm5", `${ADDRESS.b}:27018`];
     expect((await mesh.hosts.run("c", plain, { uid: UID.outside })).stdout).toBe("");
   });

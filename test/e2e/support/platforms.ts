@@ -136,3 +136,14 @@ export async function servicePorts(mesh: Mesh, name: string): Promise<number[] |
   const services: readonly Service[] = JSON.parse(stdout);
   return services.find(({ names }) => names.includes(name))?.ports.map(({ port }) => port);
 }
+
+/**
+ * Mesh hosts can reach a new task before its host has updated the rules. The config acknowledgement
+ * follows that update.
+ */
+export const untilAcked = (mesh: Mesh): Promise<void> =>
+  untilText("acked by all", async () => {
+    const { stdout } = await mesh.operate("status", "-o", "json");
+    const { version, hosts } = JSON.parse(stdout) as MeshStatus;
+    return hosts.every(({ ackedVersion }) => ackedVersion === version) ? "acked by all" : stdout;
+  });
