@@ -115,6 +115,18 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The config server stores no changes. Consul is unreachable, or the store was rolled back.
+      - alert: IronmeshTaskUnprotected
+        expr: ironmesh_server_unprotected_tasks > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: A selected Mesos or Nomad task lacks its identity or its policies. Run `meshctl status`.
+      - alert: IronmeshSourceUnreachable
+        expr: ironmesh_server_unreachable_sources > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The server cannot read a discovery source, so new tasks get no identity. Run `meshctl status`.
       - alert: IronmeshAuthorityExpiring
         expr: ironmesh_server_ca_warnings > 0
         for: 15m

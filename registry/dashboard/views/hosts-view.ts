@@ -10,7 +10,7 @@ import type {
 } from "../../../agent/api/operator/page-views.ts";
 import type { HostReport } from "../../../agent/api/session/host-report.ts";
 import { workloadsByHost } from "../../http/routes/hosts.ts";
-import type { OperatorRoutesDeps } from "../../http/routes/operators.ts";
+import { type OperatorRoutesDeps, taskReportOf } from "../../http/routes/operators.ts";
 import { withoutUrlSecrets } from "../../model/redact.ts";
 import { hostStatuses, withSession } from "../../push/host-statuses.ts";
 import type { HostRecord, MeshState } from "../../store/store.ts";
@@ -27,10 +27,11 @@ import { type MeshReports, meshReports } from "./host-share.ts";
 
 /** The list shows only a host's worst problem, truncated to this length. */
 const LISTED_CHARS_MAX = 200;
+const TASK_ERRORS_MAX = 20;
 
 export interface HostsDeps
   extends CertificatesDeps,
-    Pick<OperatorRoutesDeps, "traffic" | "members" | "flappingAddress"> {
+    Pick<OperatorRoutesDeps, "mesh" | "meshSessions" | "traffic" | "members" | "flappingAddress"> {
   /** Hosts with a session at another server. It may reject. */
   seenByOthers(): Promise<Iterable<string>>;
 }
@@ -41,7 +42,17 @@ export async function hostsPage(deps: HostsDeps): Promise<HostsPage> {
     ...row,
     problems: row.problems.slice(0, 1).map((text) => text.slice(0, LISTED_CHARS_MAX)),
   }));
-  return { nowMs: deps.clock.wallMs(), version: state.version, hosts, missing: collected.missing };
+  const taskErrors = (await taskReportOf(deps)).problems
+    .filter(({ severity }) => severity === "error")
+    .slice(0, TASK_ERRORS_MAX)
+    .map(({ document, reason }) => `${document}: ${reason}`);
+  return {
+    nowMs: deps.clock.wallMs(),
+    version: state.version,
+    hosts,
+    taskErrors,
+    missing: collected.missing,
+  };
 }
 
 /** Undefined: the mesh has no such host. */
