@@ -363,7 +363,10 @@ export class ConsulState {
       for (let i = 0; i < SETTLE_ATTEMPTS; i++) {
         const entry = await this.#readHead().catch(() => undefined);
         if (entry === undefined) continue;
-        if (this.#openHead(entry).attempt === attempt) return entry.modifyIndex;
+        const found = this.#openHead(entry);
+        if (found.attempt === attempt) return entry.modifyIndex;
+        // A later head may build on this write, and then references its pages.
+        if (found.sequence > this.#loaded.head.sequence + 1) break;
         if (entry.modifyIndex !== this.#loaded.modifyIndex) return undefined;
       }
       throw new StoreUnavailable(
