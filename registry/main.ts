@@ -8,6 +8,7 @@ import { SERVER_GOSSIP_PORT } from "../agent/api/session/gossip.ts";
 import { SERVER_PORT } from "../agent/api/session/session.ts";
 import { LineLog, type LogLevel } from "../agent/base/log.ts";
 import { SystemdStatus } from "../agent/control/admin/systemd-status.ts";
+import type { ConsulAccess } from "../agent/io/consul/access.ts";
 import { switchToOwnerOf } from "../agent/io/directory-owner.ts";
 import { hostAddresses } from "../agent/os/host/host-facts.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
@@ -34,16 +35,8 @@ export interface ServerOptions extends VaultOptions {
   readonly returnGraceMs?: number;
   /** Directory of file:// modules and of pull secrets. Absent: both are rejected. */
   readonly pluginDir?: string | undefined;
-  /** Backend that stores the mesh's state and services. Default: embedded. */
-  readonly registry?: "embedded" | "consul";
-  readonly consulAddress?: string;
-  /**
-   * File with the Consul token, mode 0600. A file is used because other users can read command
-   * lines and environments.
-   */
-  readonly consulTokenFile?: string;
-  /** PEM roots for an https Consul; default: the system's. */
-  readonly consulCaFile?: string;
+  /** The Consul that stores the mesh's state. Default: the embedded store. */
+  readonly consul?: ConsulAccess | undefined;
   /** YAML file that lists the discovery sources (platforms) to watch. */
   readonly sources?: string;
   /** All given options, as the lines of an options file. A backup stores them. */
@@ -115,7 +108,7 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
   for (const name of advertise) splitAdvertised(name);
   if (!isTrustDomain(trustDomain))
     throw new Error(`--trust-domain ${trustDomain}: use only a-z, 0-9, ".", "-" and "_"`);
-  const consul = options.registry === "consul" ? consulOf(options) : undefined;
+  const { consul } = options;
   if (consul !== undefined)
     (await import("./store/open-consul.ts")).openConsulClient(consul).close();
   return {
@@ -149,10 +142,11 @@ export const readSources = async (file: string) =>
  */
 export async function migrateServer(options: ServerOptions): Promise<MigrationSummary> {
   const { migrateToConsul, requireEmbeddedStore } = await import("./store/migrate.ts");
-  const { stateDir } = options;
+  const { stateDir, consul } = options;
   requireEmbeddedStore(stateDir);
+  if (consul === undefined) throw new Error("the options name no Consul: add --registry consul");
   return migrateToConsul(
-    { ...consulOf(options), stateDir, epoch: 0, sealKey: openMeshKeys(stateDir).store },
+    { ...consul, stateDir, epoch: 0, sealKey: openMeshKeys(stateDir).store },
     commandDeps(),
   );
 }
@@ -161,7 +155,7 @@ export async function migrateServer(options: ServerOptions): Promise<MigrationSu
 export async function rotateSecret(options: ServerOptions): Promise<string> {
   const { rotateMeshSecret } = await import("./maintenance/rotate-secret.ts");
   const stateDir = resolve(options.stateDir);
-  const consul = options.registry === "consul" ? consulOf(options) : undefined;
+  const { consul } = options;
   const restoreIds = switchToOwnerOf(stateDir);
   await rotateMeshSecret({ stateDir, consul }, commandDeps()).finally(restoreIds);
   return resolve(stateDir, MESH_SECRET_FILE);
@@ -174,8 +168,7 @@ export async function openBackups() {
   const read = async (file: string, identityFile: string) => {
     const archive = await readBackup(file, identityFile);
     const restore = (options: ServerOptions): Promise<boolean> => {
-      const { stateDir } = options;
-      const consul = options.registry === "consul" ? consulOf(options) : undefined;
+      const { stateDir, consul } = options;
       const restoreIds = switchToOwnerOf(stateDir);
       return restoreState(archive, { stateDir, consul }, commandDeps()).finally(restoreIds);
     };
@@ -221,14 +214,6 @@ function vaultOf(options: ServerOptions, trustDomain: string): VaultCaConfig | u
   const names = new ServerNames(options.advertise ?? [], hostAddresses).certify();
   return { ...vault, trustDomain, names };
 }
-
-export const CONSUL_ADDRESS_DEFAULT = "http://127.0.0.1:8500";
-
-const consulOf = (options: ServerOptions) => ({
-  url: options.consulAddress ?? CONSUL_ADDRESS_DEFAULT,
-  tokenFile: options.consulTokenFile,
-  caFile: options.consulCaFile,
-});
 
 /**
  * Reports status to systemd. The server has one thread, so sending the watchdog notification

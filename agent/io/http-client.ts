@@ -1,6 +1,6 @@
 // The HTTP/1.1 client for control traffic, on node:http and node:https. It verifies a TLS peer
 // during the handshake, so a rejected peer receives no byte of the request. It follows no redirect.
-import type { IncomingHttpHeaders, IncomingMessage, RequestOptions } from "node:http";
+import type { Agent, IncomingHttpHeaders, IncomingMessage, RequestOptions } from "node:http";
 import type { Duplex } from "node:stream";
 import { codeOf, messageOf } from "../base/errors.ts";
 
@@ -45,8 +45,8 @@ export interface HttpRequest {
   readonly body?: string | Uint8Array | undefined;
   /** Ends the request, also while its response is read. */
   readonly signal?: AbortSignal | undefined;
-  /** Uses the runtime's connection pool. By default each request has its own connection. */
-  readonly keepAlive?: boolean;
+  /** Uses this connection pool, or the runtime's. By default each request has its own connection. */
+  readonly keepAlive?: boolean | Agent;
 }
 
 export interface HttpLimits {
@@ -151,10 +151,10 @@ export function openResponse(
   });
 }
 
-function optionsOf(peer: HttpPeer, keepAlive: boolean): RequestOptions {
+function optionsOf(peer: HttpPeer, keepAlive: boolean | Agent): RequestOptions {
   // node:http ignores createConnection if `agent` is set, even to false.
   if ("connection" in peer) return { createConnection: () => peer.connection };
-  const pool = keepAlive ? {} : { agent: false };
+  const pool = keepAlive === true ? {} : { agent: keepAlive };
   if ("socketPath" in peer) return { socketPath: peer.socketPath, ...pool };
   const { tls, ...address } = peer;
   return {

@@ -15,9 +15,13 @@ all:
         mesh_server_options:
           - advertise {{ ansible_host }}
           - registry consul
-          - consul-address http://127.0.0.1:8500
+          - consul-address https://127.0.0.1:8501
         # Needed only if Consul has ACLs. Define vault_consul_token in a file that ansible-vault encrypts.
         mesh_server_consul_token: "{{ vault_consul_token | default('') }}"
+        # PEM texts. For a Consul without TLS, omit them and use http://127.0.0.1:8500.
+        mesh_server_consul_ca: "{{ vault_consul_ca | default('') }}"
+        mesh_server_consul_cert: "{{ vault_consul_cert | default('') }}"
+        mesh_server_consul_key: "{{ vault_consul_key | default('') }}"
     mesh_agent:
       hosts:
         web-1:

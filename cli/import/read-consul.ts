@@ -2,16 +2,33 @@
 // partial list could lack a deny, so any failed or filtered response aborts the import.
 // https://developer.hashicorp.com/consul/api-docs/config
 import { isMapping } from "../../agent/api/schema/document.ts";
+import { messageOf } from "../../agent/base/errors.ts";
+import {
+  CONSUL_VARIABLES,
+  type ConsulAccess,
+  consulAccessOf,
+  type Environment,
+} from "../../agent/io/consul/access.ts";
+import { readConsulTls, readConsulToken } from "../../agent/io/consul/credentials.ts";
+import { responseFailure } from "../../agent/io/consul/failure.ts";
+import { ConsulHttp, type ConsulResponse } from "../../agent/io/consul/http.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
-import { ConsulHttp, type ConsulResponse } from "./consul/consul-http.ts";
 import { KINDS } from "./consul/entries.ts";
 import { Fields } from "./consul/fields.ts";
-import type { ConsulInput, Registered, Upstream, Verdict } from "./consul/input.ts";
+import {
+  type ConsulInput,
+  INPUT_BYTES_MAX,
+  type Registered,
+  type Upstream,
+  type Verdict,
+} from "./consul/input.ts";
 import type { Loss } from "./consul/losses.ts";
 import { mayRefuse } from "./defaults.ts";
 import { loseRegistration } from "./sidecars.ts";
 
 const SERVICES_MAX = 20_000;
+/** A server without a leader responds only after 7 s. */
+const RESPONSE_TIMEOUT_MS = 30_000;
 const REQUESTS_AT_ONCE = 8;
 /** Ids of the policies global-management and builtin/global-read-only. */
 const SEES_ALL = /^00000000-0000-0000-0000-00000000000[12]$/;
@@ -20,16 +37,27 @@ const RIGHTS =
   'set CONSUL_HTTP_TOKEN to a token with `service_prefix "" { policy = "read" intentions = "read" }`, `node_prefix "" { policy = "read" }`, `agent_prefix "" { policy = "read" }` and `operator = "read"`';
 
 interface ReadOptions {
-  readonly env: Readonly<Record<string, string | undefined>>;
+  readonly env: Environment;
   readonly datacenter?: string | undefined;
   readonly defaultVerdict?: Verdict | undefined;
 }
 
-/** Sends only GET requests. Throws a CommandFailure with a remedy. */
+/** Sends only GET requests. Throws a CommandFailure or a ConsulFailure, with a remedy. */
 export async function readConsul(options: ReadOptions): Promise<ConsulInput> {
   const { CONSUL_NAMESPACE: namespace, CONSUL_PARTITION: partition } = options.env;
-  const http = new ConsulHttp(options.env);
-  const api = new Api(http, { dc: options.datacenter, ns: namespace, partition });
+  const api = new Api(accessOf(options.env), { dc: options.datacenter, ns: namespace, partition });
+  return { ...(await readInput(api, options).finally(() => api.close())), namespace, partition };
+}
+
+function accessOf(env: Environment): ConsulAccess {
+  try {
+    return consulAccessOf(env);
+  } catch (cause) {
+    throw usage(messageOf(cause));
+  }
+}
+
+async function readInput(api: Api, options: ReadOptions): Promise<ConsulInput> {
   const agent = await api.optional("/v1/agent/self");
   const config = agent.child("Config");
   const losses = await checkToken(api, config.text("Version"));
@@ -50,8 +78,6 @@ export async function readConsul(options: ReadOptions): Promise<ConsulInput> {
   return {
     entries: all.map((value) => ({ value })),
     defaultVerdict: settle(found, options.defaultVerdict),
-    namespace,
-    partition,
     datacenter: options.datacenter ?? (config.text("Datacenter") || undefined),
     catalog: await readCatalog(api, losses),
     losses,
@@ -61,17 +87,33 @@ export async function readConsul(options: ReadOptions): Promise<ConsulInput> {
 type Query = Readonly<Record<string, string | undefined>>;
 
 class Api {
-  readonly http: ConsulHttp;
+  readonly #url: string;
+  readonly #http: ConsulHttp;
   readonly #where: Query;
 
-  constructor(http: ConsulHttp, where: Query) {
-    this.http = http;
+  constructor(access: ConsulAccess, where: Query) {
+    // Read once, because a file may be a pipe.
+    const credentials = { token: readConsulToken(access), tls: readConsulTls(access) };
+    this.#url = access.url;
+    this.#http = new ConsulHttp({
+      ...access,
+      names: CONSUL_VARIABLES,
+      credentials: () => credentials,
+    });
     this.#where = where;
+  }
+
+  send(path: string): Promise<ConsulResponse> {
+    return this.#http.send({ path }, { timeoutMs: RESPONSE_TIMEOUT_MS, bytesMax: INPUT_BYTES_MAX });
+  }
+
+  close(): void {
+    this.#http.close();
   }
 
   /** Returns empty fields if the token may not read the path. */
   async optional(path: string): Promise<Fields> {
-    const response = await this.http.get(path);
+    const response = await this.send(path);
     return this.fields(path, response.status === 403 ? {} : this.parse(path, response));
   }
 
@@ -90,16 +132,17 @@ class Api {
   }
 
   fields(path: string, value: unknown): Fields {
-    return new Fields(value, { location: this.http.address, entry: path, losses: [] });
+    return new Fields(value, { location: this.#url, entry: path, losses: [] });
   }
 
-  parse(path: string, { status, text, isFiltered }: ConsulResponse): unknown {
-    const at = `Consul at ${this.http.address}`;
-    if (isFiltered)
+  parse(path: string, response: ConsulResponse): unknown {
+    const { status, text, headers } = response;
+    const at = `Consul at ${this.#url}`;
+    // Consul sends this since 1.11, and only to a request with a token.
+    if (headers["x-consul-results-filtered-by-acls"] === "true")
       throw new CommandFailure(`${at} hides a part of ${path} from the token`, RIGHTS);
-    if (status === 401 || status === 403)
-      throw new CommandFailure(`${at} refuses ${path} (${status})`, RIGHTS);
-    if (status !== 200) throw this.#unexpected(`${path} with ${status}: ${text.slice(0, 200)}`);
+    if (status !== 200)
+      throw responseFailure(response, { action: `read ${path}`, whenDenied: RIGHTS });
     try {
       return JSON.parse(text);
     } catch {
@@ -111,12 +154,12 @@ class Api {
     const pairs = Object.entries({ ...this.#where, ...query }).flatMap(([name, value]) =>
       value ? [`&${name}=${encodeURIComponent(value)}`] : [],
     );
-    return this.http.get(`${path}?consistent${pairs.join("")}`);
+    return this.send(`${path}?consistent${pairs.join("")}`);
   }
 
   #unexpected(description: string): CommandFailure {
     return new CommandFailure(
-      `Consul at ${this.http.address} answered ${description.trim()}`,
+      `Consul at ${this.#url} answered ${description.trim()}`,
       "check that this is Consul's HTTP API and that the cluster has a leader; nothing was imported",
     );
   }
@@ -125,9 +168,9 @@ class Api {
 /** Before 1.11, Consul filters lists by ACL without signalling it to the client. */
 async function checkToken(api: Api, version: string): Promise<Loss[]> {
   const path = "/v1/acl/token/self";
-  const response = await api.http.get(path);
+  const response = await api.send(path);
   if (response.status === 401 && /ACL support disabled/.test(response.text)) return [];
-  if (!api.http.hasToken && [200, 403].includes(response.status))
+  if (response.attempt.token === undefined && [200, 403].includes(response.status))
     throw new CommandFailure("Consul has ACLs, and hides entries from anonymous clients", RIGHTS);
   const policies = api.fields(path, api.parse(path, response)).children("Policies");
   const [major = 0, minor = 0] = version.split(".").map(Number);
@@ -209,10 +252,11 @@ function addInstance(found: Map<string, Registered>, instance: Fields): void {
     isProtected = false,
     upstreams = [],
   } = found.get(name) ?? {};
-  const port = isProxy ? 0 : instance.number("ServicePort");
+  const named = instance.children("ServicePorts").map((port) => port.number("Port"));
+  const listed = isProxy ? [] : [instance.number("ServicePort"), ...named];
   const all = [...upstreams, ...own];
   found.set(name, {
-    ports: port === 0 || ports.includes(port) ? ports : [...ports, port],
+    ports: [...new Set([...ports, ...listed])].filter((port) => port !== 0),
     isMeshed: isMeshed || isProxy || instance.child("ServiceConnect").flag("Native"),
     isProtected:
       isProtected ||

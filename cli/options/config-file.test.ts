@@ -109,7 +109,7 @@ const SERVER_REJECTS: readonly [name: string, text: string, message: string, exi
   ["a listen address with a space", "listen my host:15010", "--listen", 2],
   ["a trust domain that SPIFFE forbids", "trust-domain Mesh/Local", "--trust-domain", 2],
   ["a Consul address without a scheme", `${CONSUL}consul-address c:8500`, "--consul-address", 2],
-  ["a world-readable Consul token", `${CONSUL}consul-token-file ${openToken}`, "chmod 600", 2],
+  ["a world-readable Consul token", `${CONSUL}consul-token-file ${openToken}`, "chmod 600", 1],
   ["a missing Consul token", `${CONSUL}consul-token-file /no/token`, "/no/token", 1],
   ["a missing Consul CA", `${CONSUL}consul-address https://c\nconsul-ca-file /no/ca`, "/no/ca", 1],
   ["a Vault option without an address", "vault-ttl 1h", "--vault-address", 2],

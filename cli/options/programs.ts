@@ -6,6 +6,7 @@ import type { BackupSummary } from "../../agent/api/operator/restore.ts";
 import type { NewCa } from "../../agent/api/operator/rotation.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem, Result } from "../../agent/base/result.ts";
+import type { ConsulAccess } from "../../agent/io/consul/access.ts";
 import type { AgentOptions } from "./agent-options.ts";
 
 export interface ServerOptions {
@@ -18,10 +19,8 @@ export interface ServerOptions {
   readonly certificateLifetimeMs?: number;
   readonly returnGraceMs?: number;
   readonly pluginDir?: string;
-  readonly registry?: "embedded" | "consul";
-  readonly consulAddress?: string;
-  readonly consulTokenFile?: string;
-  readonly consulCaFile?: string;
+  /** Undefined: the embedded store. */
+  readonly consul?: ConsulAccess | undefined;
   readonly vaultAddress?: string;
   readonly vaultCaFile?: string;
   readonly vaultNamespace?: string;

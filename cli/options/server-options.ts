@@ -2,8 +2,10 @@
 import { Command, InvalidArgumentError, Option } from "commander";
 import { durationMs, parseDuration } from "../../agent/api/schema/duration.ts";
 import { messageOf } from "../../agent/base/errors.ts";
+import type { Environment } from "../../agent/io/consul/access.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { argsOfConfigFile } from "./config-file.ts";
+import { type ConsulOptions, consulOf, withConsulLines } from "./consul-options.ts";
 import type { Programs, ServerOptions } from "./programs.ts";
 
 export const SERVER_STATE_DIR = "/var/lib/ironmesh/server";
@@ -12,7 +14,8 @@ export const SERVER_STATE_DIR = "/var/lib/ironmesh/server";
 const LIFETIME_SECONDS = { min: 10, max: 86_400 };
 
 interface Given
-  extends Omit<ServerOptions, "isNewEpoch" | "certificateLifetimeMs" | "returnGraceMs"> {
+  extends ConsulOptions,
+    Omit<ServerOptions, "consul" | "isNewEpoch" | "certificateLifetimeMs" | "returnGraceMs"> {
   readonly newEpoch?: true;
   readonly certificateLifetime?: number;
   readonly returnGrace?: string;
@@ -26,25 +29,25 @@ interface Parsed extends Given {
 /**
  * Parses and validates the server's options. The start, `--check-config`, `install` and `migrate` all use it.
  * Invalid options exit with code 2, so systemd does not restart the server.
- * An unreadable Consul token or CA file exits with code 1, because the file may appear later.
+ * An unusable token or TLS file for Consul exits with code 1, because a tool may be writing it.
  */
 export async function serverOptionsOf(
   command: Command,
   programs: Programs,
+  env: Environment,
 ): Promise<ServerOptions> {
-  const options = mergeOptions(command);
-  await programs.checkServer(options).catch((cause: Error & { readonly hint?: string }) => {
-    if (!("syscall" in cause)) throw usage(cause.message, cause.hint);
-    throw new CommandFailure(
-      `cannot read a file for Consul: ${cause.message}`,
-      "check --consul-token-file and --consul-ca-file",
-    );
+  const options = mergeOptions(command, env);
+  await programs.checkServer(options).catch(async (cause: Error & { readonly hint?: string }) => {
+    const { ConsulFailure } = await import("../../agent/io/consul/failure.ts");
+    if (cause instanceof ConsulFailure || "syscall" in cause)
+      throw new CommandFailure(cause.message, cause.hint);
+    throw usage(cause.message, cause.hint);
   });
   return options;
 }
 
-/** The command line overrides the configuration file, which overrides the defaults. */
-function mergeOptions(command: Command): ServerOptions {
+/** The command line overrides the configuration file, which overrides the environment. */
+function mergeOptions(command: Command, env: Environment): ServerOptions {
   const { checkConfig, config = checkConfig, ...given } = command.opts<Parsed>();
   const fromFile = config === undefined ? {} : optionsIn(config);
   const isDefault = (name: string): boolean => command.getOptionValueSource(name) === "default";
@@ -54,10 +57,14 @@ function mergeOptions(command: Command): ServerOptions {
     ...fromFile,
     ...Object.fromEntries(typed),
   };
-  refuseStrayConsulOptions(options);
+  const consul = consulOf(options, env);
   return {
     ...options,
-    optionLines: linesOf(command, { ...options, certificateLifetime, returnGrace }),
+    consul,
+    optionLines: withConsulLines(
+      linesOf(command, { ...options, certificateLifetime, returnGrace }),
+      consul,
+    ),
     isNewEpoch: newEpoch === true,
     ...(certificateLifetime === undefined
       ? {}
@@ -152,15 +159,27 @@ export const addServerOptions = (command: Command): Command =>
     )
     .option(
       "--consul-address <url>",
-      "with --registry consul: URL of Consul's HTTP API (default: http://127.0.0.1:8500)",
+      "with --registry consul: URL of Consul's HTTP API (default: CONSUL_HTTP_ADDR, or http://127.0.0.1:8500)",
     )
     .option(
       "--consul-token-file <file>",
-      "file with Consul's ACL token; only its owner may have access",
+      "file with Consul's ACL token; only its owner may have access (default: CONSUL_HTTP_TOKEN_FILE or CONSUL_HTTP_TOKEN)",
     )
     .option(
       "--consul-ca-file <file>",
-      "file with the PEM CA certificates that verify Consul's HTTPS certificate",
+      "file or directory with the PEM CA certificates that verify Consul (default: CONSUL_CACERT or CONSUL_CAPATH)",
+    )
+    .option(
+      "--consul-cert-file <file>",
+      "file with the PEM client certificate for Consul (default: CONSUL_CLIENT_CERT)",
+    )
+    .option(
+      "--consul-key-file <file>",
+      "file with the PEM key of that certificate (default: CONSUL_CLIENT_KEY)",
+    )
+    .option(
+      "--consul-tls-server-name <name>",
+      "name in Consul's certificate (default: CONSUL_TLS_SERVER_NAME, or the address's host)",
     )
     .option(
       "--vault-address <url>",
@@ -186,19 +205,6 @@ export const addServerOptions = (command: Command): Command =>
         .choices(["error", "warn", "info", "debug"])
         .default("info"),
     );
-
-/** Rejects options that would have no effect. */
-function refuseStrayConsulOptions(options: Partial<Given>): void {
-  const { registry, consulAddress, consulTokenFile, consulCaFile } = options;
-  const isConsul = registry === "consul";
-  if (!isConsul && (consulAddress ?? consulTokenFile ?? consulCaFile) !== undefined)
-    throw usage("--consul-* options need --registry consul", "add it, or leave them out");
-  if (consulCaFile !== undefined && consulAddress?.startsWith("https:") !== true)
-    throw usage(
-      "--consul-ca-file is for an https Consul",
-      "write --consul-address https://HOST:PORT",
-    );
-}
 
 /** Users paste URLs, but the server advertises HOST:PORT. */
 const withoutScheme = (text: string): string => text.replace(/^https:\/\//, "").replace(/\/$/, "");

@@ -1,8 +1,10 @@
 // Installs the config server as a systemd service. Idempotent: a second run changes only missing or
 // different parts.
-import { existsSync, readFileSync, statSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { basename } from "node:path";
+import type { ConsulAccess } from "../../agent/io/consul/access.ts";
 import { CommandFailure } from "../base/failure.ts";
+import { requireServiceAccess } from "./consul-files.ts";
 import { installExecutable, installFile, refuseSelfInstall, writeMissing } from "./install.ts";
 import { isRoot, isSystemdHost, run, runOrFail } from "./system.ts";
 import {
@@ -11,7 +13,6 @@ import {
   SERVER_SYSUSERS,
   SERVER_TMPFILES,
   SERVER_UNIT,
-  SERVER_USER,
 } from "./unit-files.ts";
 
 const AGAIN = "fix the cause, then run the same command again";
@@ -21,10 +22,10 @@ const CONFIG_HEAD = `# Options of the config server, one a line, as \`meshctl se
 
 /**
  * Returns the URL at which hosts reach the server. `lines` are the lines of its options file.
- * `secret` is a file that the service must be able to read.
+ * The service must be able to read the files of `consul`.
  */
-export function installServer(lines: readonly string[], secret: string | undefined): string {
-  prepareServer(lines, secret);
+export function installServer(lines: readonly string[], consul: ConsulAccess | undefined): string {
+  prepareServer(lines, consul);
   if (!existsSync(SERVER_CONFIG)) replaceServerConfig(lines);
   runOrFail(AGAIN, "systemctl", "daemon-reload");
   runOrFail(AGAIN, "systemctl", "enable", "--quiet", SERVER_UNIT);
@@ -33,12 +34,12 @@ export function installServer(lines: readonly string[], secret: string | undefin
 }
 
 /** Installs the executable, the unit, the user and the state directory. */
-export function prepareServer(lines: readonly string[], secret: string | undefined): void {
+export function prepareServer(lines: readonly string[], consul: ConsulAccess | undefined): void {
   preflight(lines);
   installExecutable();
   writeMissing(SERVER_FILES);
   runOrFail(AGAIN, "systemd-sysusers", basename(SERVER_SYSUSERS));
-  if (secret !== undefined) refuseSecret(secret);
+  if (consul !== undefined) requireServiceAccess(consul);
   runOrFail(AGAIN, "systemd-tmpfiles", "--create", basename(SERVER_TMPFILES));
 }
 
@@ -66,16 +67,6 @@ function preflight(lines: readonly string[]): void {
       `${SERVER_CONFIG} already exists with different options`,
       `write the options there, then \`meshctl server install\` without any`,
     );
-}
-
-/** Only its owner may read Consul's token file, so the service must own it. */
-function refuseSecret(file: string): void {
-  const owner = statSync(file).uid;
-  if (`${owner}` === run("id", "-u", SERVER_USER).out) return;
-  throw new CommandFailure(
-    `the service could not read ${file}: it runs as ${SERVER_USER}`,
-    `chown ${SERVER_USER} ${file}, then run the same command again`,
-  );
 }
 
 function start(): void {

@@ -4,12 +4,12 @@ import { existsSync, mkdirSync, readdirSync, renameSync, rmSync } from "node:fs"
 import { dirname, join } from "node:path";
 import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
 import { flushSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import type { ConsulAccess } from "../../agent/io/consul/access.ts";
 import { openMeshKeys } from "../keys/mesh-secret.ts";
 import { SecretCipher } from "../keys/secret-cipher.ts";
 import type { ConsulStoreDeps } from "../store/consul-state.ts";
 import { importDump } from "../store/dump/sqlite-import.ts";
 import { copyToConsul } from "../store/migrate.ts";
-import type { ConsulAccess } from "../store/open-consul.ts";
 import { consulNote, embeddedFile, openSqlite } from "../store/open-embedded.ts";
 import { isBefore } from "../store/rollback.ts";
 import type { Archive } from "./archive.ts";

@@ -31,3 +31,13 @@ export function advertisableAddress(text: string): string | undefined {
     address instanceof ipaddr.IPv4 ? address.match(VIRTUAL4) : address.match(VIRTUAL6);
   return isVirtual ? undefined : address.toString();
 }
+
+/** The last label begins with a letter, so that no parser reads the name as an address. */
+const HOST_NAME = /^(?:[a-z0-9_-]{1,63}\.)*[a-z][a-z0-9_-]{0,62}\.$/;
+
+/** The name in lower case, with a trailing dot. Undefined: it is invalid, or means the local host. */
+export function advertisableHostName(text: string): string | undefined {
+  const name = text.toLowerCase().replace(/\.?$/, ".");
+  const isValid = name.length <= 254 && HOST_NAME.test(name);
+  return isValid && !`.${name}`.endsWith(".localhost.") ? name : undefined;
+}

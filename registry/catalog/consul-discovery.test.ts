@@ -4,18 +4,16 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
+import { ConsulFailure } from "../../agent/io/consul/failure.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { ConsulCatalogApi, type Instance } from "../consul/catalog-api.ts";
-import { ConsulClient, ConsulFailure } from "../consul/client.ts";
-import {
-  DISCOVERED_INSTANCES_MAX,
-  discoverServices,
-  FORGET_AFTER_MS,
-  mergeDiscovered,
-  serviceOf,
-} from "./consul-discovery.ts";
+import { ConsulClient } from "../consul/client.ts";
+import { discoverServices, FORGET_AFTER_MS, mergeDiscovered } from "./consul-discovery.ts";
+import { DISCOVERED_INSTANCES_MAX, serviceOf } from "./consul-instances.ts";
+import { addDiscovered } from "./discovered.ts";
+import type { Draft } from "./draft.ts";
 
 const service = (name: string, ...addresses: readonly string[]): DiscoveredService => ({
   name,
@@ -39,12 +37,8 @@ test("a service that Consul stops listing loses its instances at once, and its n
 });
 
 const instance = (address: string, changes: Partial<Instance> = {}): Instance => ({
-  node: "node",
-  nodeAddress: address,
-  id: address,
-  address: "",
-  port: 80,
-  tags: [],
+  address,
+  ports: [80],
   meta: {},
   weight: 1,
   status: "passing",
@@ -57,7 +51,6 @@ test("a service without a healthy instance keeps only those of its last instance
   const instances = [
     instance("10.0.0.1", { status: "critical" }),
     instance("10.0.0.2", { status: "critical", isInMaintenance: true }),
-    instance("10.0.0.3", { status: "warning", weight: 0 }),
     instance("10.0.0.5", { status: "critical" }),
   ];
   expect(serviceOf("web", instances, web)).toEqual(service("web", "10.0.0.1"));
@@ -70,7 +63,7 @@ test("a service without a healthy instance keeps only those of its last instance
 test("only healthy instances count against a service's limit of instances", () => {
   const instances = (status: Instance["status"], first: number): Instance[] =>
     Array.from({ length: DISCOVERED_INSTANCES_MAX + 1 }, (_, i) =>
-      instance("10.0.0.1", { port: first + i, status }),
+      instance("10.0.0.1", { ports: [first + i], status }),
     );
   const { endpoints } = serviceOf("web", [
     ...instances("critical", 10_000),
@@ -78,6 +71,67 @@ test("only healthy instances count against a service's limit of instances", () =
   ]);
   expect(endpoints).toHaveLength(DISCOVERED_INSTANCES_MAX);
   expect(endpoints[0]?.port).toBe(20_000);
+});
+
+test("a host name, weight 0 or a missing port gets traffic only without another healthy instance", () => {
+  const addresses = (...all: Instance[]) =>
+    serviceOf("db", all).endpoints.map(({ address }) => address);
+  for (const standby of [
+    instance("db.example."),
+    instance("10.0.0.2", { weight: 0 }),
+    instance("10.0.0.2", { ports: [] }),
+  ]) {
+    expect(addresses(standby, instance("10.0.0.1"))).toEqual(["10.0.0.1"]);
+    expect(addresses(standby, instance("10.0.0.1", { status: "critical" }))).toEqual([
+      standby.address,
+    ]);
+  }
+  expect(addresses(instance("DB.example"))).toEqual(["db.example."]);
+  for (const text of [
+    "localhost",
+    "a.LOCALHOST.",
+    "127.1",
+    "0x7f000001",
+    "127.0.0.1.",
+    "*.a",
+    "unix:///run/a",
+    "[::1]",
+    "a..b",
+    "a:80",
+    "",
+  ])
+    expect(addresses(instance(text))).toEqual([]);
+});
+
+// No Consul 1.22 runs here. The fields are those of its documentation of /agent/service/register.
+test("each of an instance's Ports is a service port, and port 80 leads to the default one", async () => {
+  const routes = async (Port: number, first: number) => {
+    const Ports = [
+      { Name: "admin", Port: first, Default: false },
+      { Name: "http", Port: 8080, Default: true },
+    ];
+    const Service = { ID: "api", Address: "", Meta: { protocol: "http" }, Port, Ports };
+    const client = new ConsulClient({ url: "http://consul.test" });
+    client.request = async () => ({
+      value: [{ Node: { Address: "10.0.0.1" }, Service, Checks: [] }],
+      index: 1,
+    });
+    const found = serviceOf("api", await new ConsulCatalogApi(client).instances("api"));
+    const drafts = new Map<string, Draft>();
+    addDiscovered(
+      { drafts, errors: [], warnings: [], unready: new Set(), networks: new Map() },
+      [found],
+      [],
+    );
+    return [...drafts.values()].flatMap(({ endpoints, ports }) =>
+      endpoints
+        .flatMap((endpoint) => endpoint.ports)
+        .map(({ port, targetPort }) => `${port}>${targetPort} ${ports.get(port)?.protocol}`.trim()),
+    );
+  };
+  for (const port of [0, 8080])
+    expect(await routes(port, 9090)).toEqual(["80>8080 HTTP", "8080>8080 HTTP", "9090>9090"]);
+  expect(await routes(0, 80)).toEqual(["80>80 HTTP", "8080>8080"]);
 });
 
 const RULES = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }';

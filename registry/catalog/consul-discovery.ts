@@ -5,25 +5,21 @@
 // - The checks of all instances of a service fail. Its last instances stay, since the checks may be
 //   at fault. An instance that an operator deregisters or puts into maintenance never stays.
 // - An instance has a host-local address such as loopback. It is dropped, or a registration could
-//   make every host dial its own local services.
+//   make every host dial its own local services. A service with no other instance is not imported.
 
-import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/operator/discovered.ts";
+import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { Serial } from "../../agent/base/serial.ts";
-import type { ConsulCatalogApi, Instance } from "../consul/catalog-api.ts";
-import { type Blocking, ConsulFailure, type Indexed } from "../consul/client.ts";
+import { ConsulFailure } from "../../agent/io/consul/failure.ts";
+import type { ConsulCatalogApi } from "../consul/catalog-api.ts";
+import type { Blocking, Indexed } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
-import { advertisableAddress } from "./addresses.ts";
-import { portsOf } from "./discovered.ts";
+import { isDialable, serviceOf, withOnly } from "./consul-instances.ts";
 
 /** A service that Consul no longer lists keeps its name and ports for this long. */
 export const FORGET_AFTER_MS = 600_000;
-/**
- * Limits on services, and on healthy instances per service. The excess is dropped; too many services are
- * logged.
- */
+/** The excess is dropped, and logged. */
 export const DISCOVERED_SERVICES_MAX = 2_000;
-export const DISCOVERED_INSTANCES_MAX = 1_000;
 /** Minimum interval between two reads of all services. */
 export const REFRESH_INTERVAL_MS = 1_000;
 const CONCURRENT_READS = 8;
@@ -112,11 +108,17 @@ class Discovery {
     const couldReadNodes = await readsNodes();
     await forEachConcurrently(wanted.slice(0, DISCOVERED_SERVICES_MAX), async (name) => {
       const service = await readService(api, name, before.get(name)).catch((cause: unknown) => {
-        if (!(cause instanceof ConsulFailure && cause.is !== "unreachable")) throw cause;
+        if (!(cause instanceof ConsulFailure && cause.hasResponse && cause.is !== "unreachable"))
+          throw cause;
         notes.push(`service ${name} keeps its last instances: ${cause.message}`);
         return before.get(name);
       });
-      if (service !== undefined) seen.set(name, service);
+      if (service === "host_local") {
+        notes.push(
+          `service ${name} is left to Consul's DNS: other hosts cannot dial its addresses`,
+        );
+        before.delete(name);
+      } else if (service !== undefined) seen.set(name, service);
     });
     const unlisted = [...before.values()].filter(
       (one) => one.endpoints.length > 0 && !seen.has(one.name),
@@ -140,7 +142,8 @@ async function readService(api: ConsulCatalogApi, name: string, previous?: Disco
   const instances = (await api.instances(name)).filter(
     ({ meta }) => meta[MESH_META_KEY] === undefined,
   );
-  return instances.length === 0 ? undefined : serviceOf(name, instances, previous);
+  if (instances.length === 0) return undefined;
+  return instances.some(isDialable) ? serviceOf(name, instances, previous) : "host_local";
 }
 
 /**
@@ -183,15 +186,6 @@ export function mergeDiscovered(
   return [...merged.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
 }
 
-/** Without endpoints the service keeps its ports, so that its HTTP clients get 503. */
-const withOnly = (
-  service: DiscoveredService,
-  endpoints: readonly DiscoveredEndpoint[],
-): DiscoveredService =>
-  endpoints.length === 0
-    ? { ...service, ports: portsOf(service), endpoints }
-    : { ...service, endpoints };
-
 /** Consul's response omits its own service, so the token lacks read access. */
 class FilteredResponseError extends Error {
   readonly hint =
@@ -200,69 +194,6 @@ class FilteredResponseError extends Error {
   constructor() {
     super("the Consul token cannot read services: the catalog omits Consul's own service");
   }
-}
-
-/**
- * Builds a service from its healthy instances, sorted. If there are none, it keeps those of
- * `previous` that only fail their checks. Identity claims of the instances are discarded.
- */
-export function serviceOf(
-  name: string,
-  instances: readonly Instance[],
-  previous?: DiscoveredService,
-): DiscoveredService {
-  const failing = new Set<string>();
-  const endpoints = new Map<string, DiscoveredEndpoint>();
-  const protocols = new Set<DiscoveredService["protocol"]>();
-  for (const instance of instances) {
-    if (endpoints.size === DISCOVERED_INSTANCES_MAX) break;
-    const endpoint = endpointOf(instance);
-    // Weight 0 in state warning means no traffic, as in Consul's own mesh.
-    if (endpoint === undefined || instance.isInMaintenance || instance.weight === 0) continue;
-    if (instance.status === "critical") failing.add(keyOf(endpoint));
-    else {
-      endpoints.set(keyOf(endpoint), endpoint);
-      protocols.add(protocolOf(instance.meta["protocol"]));
-    }
-  }
-  if (endpoints.size === 0 && previous !== undefined)
-    return withOnly(
-      previous,
-      previous.endpoints.filter((one) => failing.has(keyOf(one))),
-    );
-  const [protocol = ""] = protocols.size === 1 ? protocols : [];
-  return {
-    name,
-    protocol,
-    endpoints: [...endpoints].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, one]) => one),
-  };
-}
-
-const keyOf = ({ address, port }: DiscoveredEndpoint): string =>
-  `${address} ${String(port).padStart(5, "0")}`;
-
-function endpointOf({
-  address,
-  nodeAddress,
-  port,
-  weight,
-  meta,
-}: Instance): DiscoveredEndpoint | undefined {
-  const written = address === "" ? nodeAddress : address;
-  const canonical = advertisableAddress(written);
-  if (canonical === undefined || port < 1 || port > 65_535) return undefined;
-  const version = meta["version"];
-  return {
-    address: canonical,
-    port,
-    weight: Number.isInteger(weight) && weight >= 1 && weight <= 65_535 ? weight : 1,
-    labels: version === undefined ? {} : { version: version.slice(0, 63) },
-  };
-}
-
-function protocolOf(meta: string | undefined): DiscoveredService["protocol"] {
-  const word = meta?.toUpperCase();
-  return word === "HTTP" || word === "TCP" ? word : "";
 }
 
 async function forEachConcurrently<T>(

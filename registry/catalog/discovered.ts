@@ -22,7 +22,7 @@ const NAMESPACE = "default";
  * A service port that reaches each instance at its own port, so that clients need not know that
  * port.
  */
-const ANY_PORT = 80;
+export const ANY_PORT = 80;
 /** Limit on the instance ports of one service that clients can address by number. */
 export const DISCOVERED_PORTS_MAX = 32;
 
@@ -121,7 +121,13 @@ export function portsOf({
   if (ports !== undefined) return ports;
   const numbers = [...new Set(endpoints.map(({ port }) => port))].sort((a, b) => a - b);
   const implied = new Set([ANY_PORT, ...numbers.slice(0, DISCOVERED_PORTS_MAX)]);
-  return [...implied].map((port) => ({ port, name: "", protocol }));
+  // The service's protocol is that of the port behind ANY_PORT. Further ports may have any other.
+  const further = new Set(endpoints.map(({ servicePort }) => servicePort));
+  return [...implied].map((port) => ({
+    port,
+    name: "",
+    protocol: further.has(port) ? "" : protocol,
+  }));
 }
 
 function endpointOf(

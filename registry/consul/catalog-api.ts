@@ -2,23 +2,15 @@
 // registers the mesh's own. Responses are validated on receipt. See
 // https://developer.hashicorp.com/consul/api-docs/catalog and /health.
 import * as z from "zod";
-import {
-  type Blocking,
-  type Call,
-  type ConsulClient,
-  ConsulFailure,
-  type Indexed,
-} from "./client.ts";
+import { unexpectedResponse } from "../../agent/io/consul/failure.ts";
+import type { Blocking, ConsulClient, ConsulRequest, Indexed } from "./client.ts";
 
 /** One service instance, with the combined status of its own and its node's checks. */
 export interface Instance {
-  readonly node: string;
-  readonly nodeAddress: string;
-  readonly id: string;
-  /** Empty: use the node's address. */
+  /** The IP address or host name that Consul's DNS gives, IPv4 if it has both. Not validated. */
   readonly address: string;
-  readonly port: number;
-  readonly tags: readonly string[];
+  /** The default port comes first. Empty: it has no port, or only a unix socket. */
+  readonly ports: readonly number[];
   readonly meta: { readonly [name: string]: string };
   /** The weight for its current status. */
   readonly weight: number;
@@ -54,14 +46,18 @@ const metaShape = z.record(z.string(), z.string()).nullish();
 const serviceShape = z.object({
   ID: z.string(),
   Address: z.string(),
-  Port: z.number(),
+  Port: z.number().default(0),
   Tags: z.array(z.string()).nullish(),
   Meta: metaShape,
   Weights: z.object({ Passing: z.number(), Warning: z.number() }).nullish(),
 });
 const instanceShape = z.object({
-  Node: z.object({ Node: z.string(), Address: z.string() }),
-  Service: serviceShape,
+  Node: z.object({ Address: z.string(), TaggedAddresses: metaShape }),
+  Service: serviceShape.extend({
+    TaggedAddresses: z.record(z.string(), z.object({ Address: z.string() })).nullish(),
+    // Since 1.22: https://developer.hashicorp.com/consul/api-docs/agent/service#ports
+    Ports: z.array(z.object({ Port: z.number(), Default: z.boolean().nullish() })).nullish(),
+  }),
   Checks: z.array(z.object({ CheckID: z.string(), Status: z.string() })),
 });
 const nodeShape = z.array(z.object({ Node: z.string(), Address: z.string(), Meta: metaShape }));
@@ -75,6 +71,9 @@ const checksShape = z.array(z.object({ Node: z.string(), Status: z.string() }));
 /** The ids of the critical checks by which Consul implements maintenance mode. */
 const MAINTENANCE_CHECK = /^(_node_maintenance$|_service_maintenance:)/;
 
+const READ_RULES = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }';
+const NODE_RULE = 'node_prefix "ironmesh-" { policy = "write" }';
+
 export class ConsulCatalogApi {
   readonly #client: ConsulClient;
 
@@ -83,36 +82,24 @@ export class ConsulCatalogApi {
   }
 
   /** Names of all services the token may see. */
-  services(blocking?: Blocking): Promise<Indexed<readonly string[]>> {
-    return this.#query(
-      "list services",
-      (consul) => consul.catalog.service.list.bind(consul.catalog.service) as unknown as Call,
-      {},
-      (body) => Object.keys(this.#parse(z.record(z.string(), z.unknown()), body)),
-      blocking,
-    );
+  async services(blocking?: Blocking): Promise<Indexed<readonly string[]>> {
+    const request = { action: "list services", path: "catalog/services", blocking };
+    const { value, index } = await this.#read(request, z.record(z.string(), z.unknown()));
+    return { value: Object.keys(value), index };
   }
 
   async instances(service: string): Promise<readonly Instance[]> {
-    const response = await this.#query(
-      `read service ${service}`,
-      (consul) => consul.health.service.bind(consul.health) as unknown as Call,
-      { service },
-      (body) => this.#parse(z.array(instanceShape), body).map(instanceOf),
-    );
-    return response.value;
+    const request = { action: `read service ${service}`, path: `health/service/${service}` };
+    return (await this.#read(request, z.array(instanceShape))).value.map(instanceOf);
   }
 
   /** Blocking query that returns when the state of any check changes. */
-  async anyCheck(blocking: Blocking): Promise<Indexed<undefined>> {
-    return this.#query(
-      "watch checks",
-      (consul) => consul.health.state.bind(consul.health) as unknown as Call,
-      // The filter matches nothing, because only the index matters here. Checks are read per
-      // service.
-      { state: "any", filter: 'CheckID == "ironmesh-none"' },
-      () => undefined,
-      blocking,
+  async anyCheck(blocking: Blocking): Promise<Indexed<unknown>> {
+    // The filter matches nothing, because only the index matters here. Checks are read per service.
+    const query = { filter: 'CheckID == "ironmesh-none"' };
+    return this.#read(
+      { action: "watch checks", path: "health/state/any", query, blocking },
+      z.unknown(),
     );
   }
 
@@ -120,23 +107,20 @@ export class ConsulCatalogApi {
    * Blocking query that returns when a node is added, removed or readdressed. The service and check
    * queries miss those changes.
    */
-  async anyNode(blocking: Blocking): Promise<Indexed<undefined>> {
-    return this.#query(
-      "watch nodes",
-      (consul) => consul.catalog.node.list.bind(consul.catalog.node) as unknown as Call,
-      { filter: 'Node == "ironmesh-none"' },
-      () => undefined,
-      blocking,
+  async anyNode(blocking: Blocking): Promise<Indexed<unknown>> {
+    const query = { filter: 'Node == "ironmesh-none"' };
+    return this.#read(
+      { action: "watch nodes", path: "catalog/nodes", query, blocking },
+      z.unknown(),
     );
   }
 
   /** `filter`: an expression of https://developer.hashicorp.com/consul/api-docs/features/filtering. */
   async nodes(filter?: string): Promise<readonly NodeRegistration[]> {
-    const response = await this.#query(
-      "list nodes",
-      (consul) => consul.catalog.node.list.bind(consul.catalog.node) as unknown as Call,
-      filter === undefined ? {} : { filter },
-      (body) => this.#parse(nodeShape, body),
+    const query = filter === undefined ? {} : { filter };
+    const response = await this.#read(
+      { action: "list nodes", path: "catalog/nodes", query },
+      nodeShape,
     );
     return response.value.map(({ Node, Address, Meta }) => ({
       node: Node,
@@ -147,23 +131,19 @@ export class ConsulCatalogApi {
 
   /** The status of this check, by node. */
   async statusesOf(checkId: string): Promise<ReadonlyMap<string, string>> {
-    const response = await this.#query(
-      "read checks",
-      (consul) => consul.health.state.bind(consul.health) as unknown as Call,
-      { state: "any", filter: `CheckID == ${JSON.stringify(checkId)}` },
-      (body) => this.#parse(checksShape, body),
+    const query = { filter: `CheckID == ${JSON.stringify(checkId)}` };
+    const response = await this.#read(
+      { action: "read checks", path: "health/state/any", query },
+      checksShape,
     );
     return new Map(response.value.map(({ Node, Status }) => [Node, Status]));
   }
 
   async servicesOn(node: string): Promise<readonly ServiceRegistration[]> {
-    const response = await this.#query(
-      `read node ${node}`,
-      (consul) => consul.catalog.node.services.bind(consul.catalog.node) as unknown as Call,
-      { node },
-      (body) => Object.values(this.#parse(nodeServicesShape, body ?? undefined)?.Services ?? {}),
-    );
-    return response.value.map(({ ID, Service, Address, Port, Tags, Meta, Weights }) => ({
+    const request = { action: `read node ${node}`, path: `catalog/node/${node}` };
+    const { value } = await this.#read(request, nodeServicesShape);
+    const services = Object.values(value?.Services ?? {});
+    return services.map(({ ID, Service, Address, Port, Tags, Meta, Weights }) => ({
       id: ID,
       service: Service,
       address: Address,
@@ -183,7 +163,7 @@ export class ConsulCatalogApi {
     what: { readonly service?: ServiceRegistration; readonly check?: CheckRegistration },
   ): Promise<void> {
     const { service, check } = what;
-    await this.#client.put("register in the catalog", "/catalog/register", {
+    const body = {
       Node: node.node,
       Address: node.address,
       NodeMeta: node.nodeMeta,
@@ -203,36 +183,35 @@ export class ConsulCatalogApi {
         Status: check.status,
         Output: check.output,
       },
+    };
+    const rule = service
+      ? `${NODE_RULE} service "${service.service}" { policy = "write" }`
+      : NODE_RULE;
+    await this.#client.request({
+      action: "register in the catalog",
+      rule,
+      path: "catalog/register",
+      body,
     });
   }
 
   /** Deregisters a service, or without `serviceId` the node and everything on it. */
   async deregister(node: string, serviceId?: string): Promise<void> {
     const body = { Node: node, ServiceID: serviceId };
-    await this.#client.put("deregister from the catalog", "/catalog/deregister", body);
-  }
-
-  #query<T>(
-    what: string,
-    pick: Parameters<ConsulClient["query"]>[1],
-    options: Parameters<ConsulClient["query"]>[2],
-    read: (body: unknown) => T,
-    blocking?: Blocking,
-  ): Promise<Indexed<T>> {
-    return this.#client.query(what, pick, options, {
-      read,
-      ...(blocking === undefined ? {} : { blocking }),
+    await this.#client.request({
+      action: "deregister from the catalog",
+      rule: NODE_RULE,
+      path: "catalog/deregister",
+      body,
     });
   }
 
-  #parse<T>(shape: z.ZodType<T>, body: unknown): T {
-    const parsed = shape.safeParse(body);
-    if (parsed.success) return parsed.data;
-    throw new ConsulFailure(
-      "unexpected",
-      `Consul at ${this.#client.url} sent a malformed response: ${parsed.error.issues[0]?.path.join(".")}`,
-      "check that this address is Consul's HTTP API, and see Consul's log",
-    );
+  async #read<T>(request: Omit<ConsulRequest, "rule">, shape: z.ZodType<T>): Promise<Indexed<T>> {
+    const { value, index } = await this.#client.request({ ...request, rule: READ_RULES });
+    const parsed = shape.safeParse(value);
+    if (parsed.success) return { value: parsed.data, index };
+    const field = parsed.error.issues[0]?.path.join(".");
+    throw unexpectedResponse(this.#client.url, `with a malformed response: ${field}`);
   }
 }
 
@@ -245,15 +224,27 @@ function instanceOf({ Node, Service, Checks }: z.infer<typeof instanceShape>): I
       : "critical";
   const { Passing = 1, Warning = 1 } = Service.Weights ?? {};
   return {
-    node: Node.Node,
-    nodeAddress: Node.Address,
-    id: Service.ID,
-    address: Service.Address,
-    port: Service.Port,
-    tags: Service.Tags ?? [],
+    address:
+      addressOf(Service.Address, (tag) => Service.TaggedAddresses?.[tag]?.Address) ||
+      addressOf(Node.Address, (tag) => Node.TaggedAddresses?.[tag]),
+    ports: portsOf(Service),
     meta: Service.Meta ?? {},
     weight: status === "warning" ? Warning : Passing,
     status,
     isInMaintenance: Checks.some(({ CheckID }) => MAINTENANCE_CHECK.test(CheckID)),
   };
+}
+
+/** Within a datacenter, Consul's DNS uses these two tags, and ignores their ports. */
+const addressOf = (address: string, tagged: (tag: string) => string | undefined): string =>
+  tagged("lan_ipv4") || (address.includes(":") && tagged("lan_ipv6")) || address;
+
+/** With `Ports`, `Port` is 0 or repeats the default port. */
+function portsOf({ Port, Ports }: z.infer<typeof instanceShape>["Service"]): number[] {
+  const named = Ports ?? [];
+  const all = [
+    named.find(({ Default }) => Default)?.Port ?? Port,
+    ...named.map((port) => port.Port),
+  ];
+  return [...new Set(all)].filter((port) => Number.isInteger(port) && port >= 1 && port <= 65_535);
 }

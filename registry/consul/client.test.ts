@@ -1,37 +1,36 @@
 // Tests the Consul client against a real Consul with ACLs and TLS.
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { chmodSync, copyFileSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { createCsr, createRoot, issueCertificate, readCsr } from "../../agent/pki/x509.ts";
+import type { ConsulAccess } from "../../agent/io/consul/access.ts";
+import { ConsulFailure } from "../../agent/io/consul/failure.ts";
+import { consulCertificate } from "../../test/support/security/consul-certificates.ts";
+import { opensslCa } from "../../test/support/security/openssl-ca.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { CHECK_ID, ConsulNodes, type DesiredNode } from "../catalog/consul-nodes.ts";
 import { openConsulClient } from "../store/open-consul.ts";
 import { ConsulCatalogApi } from "./catalog-api.ts";
-import { Cancel, ConsulClient, ConsulFailure, parseConsulUrl } from "./client.ts";
+import { ConsulClient } from "./client.ts";
+import { RELOAD_INTERVAL_MS, ROTATION_GRACE_MS, reloadingCredentials } from "./credentials.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-consul-client-"));
 let consul: TestConsul;
-let rootPem: string;
-/** The root of a CA that signed nothing in this test. */
-let otherRootPem: string;
+type Files = ReturnType<typeof consulCertificate>;
+let ca: string;
+let valid: Files;
+let expired: Files;
+/** From a CA that Consul does not know. */
+let foreign: Files;
 
 beforeAll(async () => {
-  const params = { trustDomain: "consul.test", nowMs: Date.now(), lifetimeMs: 3_600_000 };
-  const root = await createRoot(params);
-  rootPem = root.certificatePem;
-  otherRootPem = (await createRoot(params)).certificatePem;
-  const { csrPem, keyPem } = await createCsr("spiffe://consul.test/ns/a/sa/consul");
-  const csr = await readCsr(csrPem);
-  if (!csr.ok) throw new Error(csr.error);
-  const { identity, publicKey } = csr.value;
-  const names = { dns: ["localhost"], ips: ["127.0.0.1"] };
-  const leaf = await issueCertificate(root, { identity, publicKey, ...names, ...params });
-  const [certificate, key] = [join(directory, "crt"), join(directory, "key")];
-  writeFileSync(certificate, leaf);
-  writeFileSync(key, keyPem, { mode: 0o600 });
-  consul = await TestConsul.start({ hasAcl: true, tls: { certificate, key } });
+  ca = opensslCa(directory);
+  expired = consulCertificate(ca, { days: 0 });
+  valid = consulCertificate(ca);
+  foreign = consulCertificate(opensslCa(directory));
+  const tls = { certificate: valid.certFile, key: valid.keyFile, clientCa: valid.caFile };
+  consul = await TestConsul.start({ hasAcl: true, tls });
 });
 afterAll(async () => {
   await consul.stop();
@@ -49,36 +48,86 @@ const failureOf = async (work: Promise<unknown>): Promise<ConsulFailure> => {
   throw cause;
 };
 
-test("HTTPS is verified against the given CA, and nothing is sent to an untrusted server", async () => {
-  const token = consul.managementToken;
-  const url = consul.httpsUrl;
-  const trusting = new ConsulClient({ url, credentials: () => ({ token, caPem: rootPem }) });
-  await trusting.putKey("tls/a", "1");
-  expect((await trusting.getKey("tls/a")).value?.value).toBe("1");
-  for (const caPem of [otherRootPem, undefined]) {
-    const distrusting = new ConsulClient({ url, credentials: () => ({ token, caPem }) });
-    const failure = await failureOf(distrusting.putKey("tls/b", "1"));
-    expect(failure.is).toBe("unreachable");
-    distrusting.close();
-  }
-  expect((await trusting.getKey("tls/b")).value).toBeUndefined();
-  trusting.close();
+async function write(key: string, changes: Partial<ConsulAccess>): Promise<void> {
+  const client = openConsulClient({
+    url: consul.httpsUrl,
+    token: consul.managementToken,
+    ...valid,
+    ...changes,
+  });
+  await client.putKey(key, "1").finally(() => client.close());
+}
+
+test("the client connects with a certificate from an intermediate CA, with a server name, and over a unix socket", async () => {
+  await write("tls/a", consulCertificate(opensslCa(directory, ca), { key: "RSA" }));
+  await write("tls/b", { serverName: "server.dc1.consul" });
+  await write("tls/c", { serverName: "127.0.0.1" });
+  await write("tls/d", { url: consul.unixUrl });
+  expect(await as(consul.managementToken).keysBelow("tls/")).toHaveLength(4);
 });
 
-test("replaced token and CA files take effect without a restart", async () => {
-  const [tokenFile, caFile] = [join(directory, "token"), join(directory, "ca")];
-  writeFileSync(tokenFile, "00000000-1111-2222-3333-444444444444", { mode: 0o600 });
-  writeFileSync(caFile, otherRootPem);
-  const client = openConsulClient({ url: consul.httpsUrl, tokenFile, caFile });
-  expect((await failureOf(client.putKey("rotated", "1"))).is).toBe("unreachable");
-  writeFileSync(caFile, rootPem);
-  expect((await failureOf(client.putKey("rotated", "1"))).message).toContain("lacks permission");
-  writeFileSync(tokenFile, "");
-  expect((await failureOf(client.getKey("rotated"))).message).toContain(
-    `${tokenFile} must contain`,
-  );
-  writeFileSync(tokenFile, consul.managementToken ?? "");
-  await client.putKey("rotated", "1");
+test("each failure of TLS or of the token names its cause and its remedy, and writes nothing", async () => {
+  const serverOnly = consulCertificate(ca, { extensions: { extendedKeyUsage: "serverAuth" } });
+  const exposed = consulCertificate(ca);
+  chmodSync(exposed.keyFile, 0o644);
+  const cases: readonly [Partial<ConsulAccess>, RegExp][] = [
+    [{ certFile: undefined, keyFile: undefined }, /requires a client cert.*--consul-cert-file/],
+    [{ ...foreign, caFile: valid.caFile }, /rejects the client certificate from .*ca_file/],
+    [serverOnly, /rejects the client certificate from .*clientAuth/],
+    [expired, /rejects the client certificate, which expired on/],
+    [{ caFile: foreign.caFile }, /not trusted.*--consul-ca-file/],
+    [{ caFile: undefined }, /not trusted.*--consul-ca-file/],
+    [{ serverName: "other.test" }, /another name.*--consul-tls-server-name/],
+    [{ serverName: "127.0.0.2" }, /another name/],
+    [{ url: consul.url.replace("http", "https") }, /does not use TLS/],
+    [{ url: consul.httpsUrl.replace("https", "http") }, /this port uses TLS/],
+    [{ keyFile: foreign.keyFile }, /does not belong to the certificate/],
+    [{ keyFile: valid.certFile }, /contains no unencrypted private key/],
+    [{ caFile: valid.keyFile }, /contains no certificate/],
+    [{ certFile: "/no/file" }, /cannot read .no.file .ENOENT/],
+    [exposed, /chmod o=/],
+    [{ token: undefined }, /no token is set.*--consul-token-file/],
+    [{ token: "wrong" }, /unknown, deleted or expired.*--consul-token-file/],
+  ];
+  for (const [changes, expected] of cases) {
+    const { is, message, hint } = await failureOf(write("denied", changes));
+    expect(`${message}; ${hint}`).toMatch(expected);
+    expect(is).toBe("refused");
+  }
+  expect((await as(consul.managementToken).getKey("denied")).value).toBeUndefined();
+});
+
+test("replaced token and TLS files take effect without a restart, and interrupt no request", async () => {
+  const files = { ...consulCertificate(opensslCa(directory)), tokenFile: join(directory, "token") };
+  writeFileSync(files.tokenFile, "wrong", { mode: 0o600 });
+  let nowMs = 0;
+  const url = consul.httpsUrl;
+  const client = new ConsulClient({
+    url,
+    credentials: reloadingCredentials({ url, ...files }, () => nowMs),
+  });
+  const writeAfter = (from: Files, ...names: (keyof Files)[]): Promise<string> => {
+    for (const name of names) copyFileSync(from[name], files[name]);
+    nowMs += RELOAD_INTERVAL_MS;
+    return client.putKey("rotated", "1").then(() => "written", String);
+  };
+  expect(await writeAfter(valid)).toContain("not trusted");
+  expect(await writeAfter(valid, "caFile")).toContain("rejects the client certificate");
+  expect(await writeAfter(valid, "certFile", "keyFile")).toContain("the token is unknown");
+  writeFileSync(files.tokenFile, consul.managementToken ?? "");
+  expect(await writeAfter(valid)).toBe("written");
+  await client.putKey("watched", "1");
+  const { index = 0 } = await client.getKey("watched");
+  const waiting = client.getKey("watched", { index, signal: new AbortController().signal });
+  const next = consulCertificate(ca);
+  expect(await writeAfter(next, "certFile")).toBe("written");
+  nowMs += ROTATION_GRACE_MS;
+  expect(await writeAfter(next)).toContain("does not belong to the certificate");
+  expect(await writeAfter(next, "keyFile")).toBe("written");
+  await client.putKey("watched", "2");
+  expect((await waiting).value?.value).toBe("2");
+  // No connection with an earlier certificate is reused.
+  expect(await writeAfter(foreign, "certFile", "keyFile")).toContain("rejects the client");
   client.close();
 });
 
@@ -123,17 +172,20 @@ test("a service or node that the token may not write blocks no other, is named, 
 test("a token without permission fails as denied, and appears in no message", async () => {
   const token = await consul.tokenFor("reader", 'key_prefix "" { policy = "read" }');
   const reader = as(token);
-  const unknownToken = as("00000000-1111-2222-3333-444444444444");
   const failures = [
     await failureOf(reader.putKey("a", "1")),
     await failureOf(reader.transact([{ verb: "cas", key: "a", value: "1", index: 0 }])),
-    await failureOf(unknownToken.getKey("a")),
-    await failureOf(as().getKey("a")),
+    await failureOf(reader.createSession({ name: "a", ttlMs: 10_000, behavior: "delete" })),
   ];
-  expect(failures.map(({ is }) => is)).toEqual(["refused", "refused", "refused", "refused"]);
+  expect(failures.map(({ is }) => is)).toEqual(["refused", "refused", "refused"]);
+  expect(failures.map(({ hint }) => /\w+_prefix/.exec(hint)?.[0])).toEqual([
+    "key_prefix",
+    "key_prefix",
+    "session_prefix",
+  ]);
   for (const { message, hint } of failures) {
     expect(message + hint).not.toContain(token);
-    expect(hint).toContain("--consul-token-file");
+    expect(message).toContain("lacks permission");
   }
 });
 
@@ -164,13 +216,15 @@ test("a blocking query returns at the next change, and can be cancelled", async 
   const client = as(consul.managementToken);
   await client.putKey("block", "1");
   const { index = 0 } = await client.getKey("block");
-  const waiting = client.getKey("block", { index, cancel: new Cancel() });
+  const waiting = client.getKey("block", { index, signal: new AbortController().signal });
   await client.putKey("block", "2");
   const response = await waiting;
   expect(response.value?.value).toBe("2");
-  const cancel = new Cancel();
-  const givenUp = failureOf(client.getKey("block", { index: response.index ?? 0, cancel }));
-  cancel.cancel();
+  const cancel = new AbortController();
+  const givenUp = failureOf(
+    client.getKey("block", { index: response.index ?? 0, signal: cancel.signal }),
+  );
+  cancel.abort();
   expect((await givenUp).is).toBe("unreachable");
 });
 
@@ -188,20 +242,4 @@ test("a lock belongs to one session, and a `delete` session's key is deleted whe
   expect(await client.renewSession(first)).toBe(false);
   expect((await client.getKey("lock")).value).toBeUndefined();
   await client.destroySession(second);
-});
-
-test("Consul addresses with credentials, paths or other schemes are rejected", () => {
-  expect(parseConsulUrl("https://[::1]:8501")).toEqual({
-    hostname: "::1",
-    port: 8501,
-    protocol: "https:",
-  });
-  for (const text of [
-    "consul:8500",
-    "ftp://a",
-    "http://u:p@a:1",
-    "http://a/v1",
-    "http://a/?token=b",
-  ])
-    expect(() => parseConsulUrl(text)).toThrow("--consul-address");
 });

@@ -3,7 +3,7 @@
 // changes for its whole wait. See https://developer.hashicorp.com/consul/api-docs/features/blocking
 import { Backoff } from "../../agent/base/backoff.ts";
 import type { Clock, Random, Timer, Timers } from "../../agent/base/clock.ts";
-import { type Blocking, Cancel, type ConsulFailure, type Indexed } from "./client.ts";
+import type { Blocking, Indexed } from "./client.ts";
 
 const RETRY_BASE_MS = 200;
 /** Maximum backoff, and so the delay before a recovered Consul is noticed. */
@@ -25,7 +25,7 @@ export interface Watched<T> {
    */
   onValue(value: T): Promise<void> | void;
   /** Called for each failed query. The watch continues. */
-  onFailure(cause: ConsulFailure | Error): void;
+  onFailure(cause: Error): void;
   /**
    * Minimum interval between the starts of two queries, which bounds the load from constantly
    * changing data.
@@ -51,7 +51,7 @@ class Watch<T> {
    */
   #isRecheckDue = false;
   #isStopped = false;
-  #cancel = new Cancel();
+  #cancel = new AbortController();
   #timer: Timer | undefined;
 
   constructor(watched: Watched<T>, deps: WatchDeps) {
@@ -74,16 +74,16 @@ class Watch<T> {
   stop(): void {
     this.#isStopped = true;
     this.#timer?.cancel();
-    this.#cancel.cancel();
+    this.#cancel.abort();
   }
 
   /** Runs one query and resolves with the delay before the next. */
   async #once(): Promise<number> {
     const { clock } = this.#deps;
     const startedMs = clock.nowMs();
-    this.#cancel = new Cancel();
+    this.#cancel = new AbortController();
     const index = this.#isRecheckDue ? 0 : this.#index;
-    const response = await this.#watched.read({ index, cancel: this.#cancel });
+    const response = await this.#watched.read({ index, signal: this.#cancel.signal });
     if (this.#isStopped) return 0;
     const next = response.index ?? 0;
     this.#isRecheckDue = index > 0 && next === index;

@@ -3,11 +3,11 @@
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import { type Clock, SeededRandom, type Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
+import type { ConsulAccess } from "../../agent/io/consul/access.ts";
 import type { ConsulCatalogLink } from "../catalog/consul.ts";
 import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
 import type { Hub } from "../push/hub.ts";
 import { storedPart } from "../sources/part-change.ts";
-import type { ConsulAccess } from "../store/open-consul.ts";
 import type { Store } from "../store/store.ts";
 
 interface CatalogSyncDeps {

@@ -2,11 +2,12 @@
 // its first use, and each step skips finished work. So a second run completes an interrupted one.
 import { messageOf } from "../../agent/base/errors.ts";
 import { ok } from "../../agent/base/result.ts";
+import type { ConsulAccess } from "../../agent/io/consul/access.ts";
 import { reencryptEdits } from "../changes/undo-log.ts";
 import { type MeshKeys, SecretRotation } from "../keys/mesh-secret.ts";
 import { SecretCipher } from "../keys/secret-cipher.ts";
 import type { ConsulStoreDeps } from "../store/consul-state.ts";
-import { type ConsulAccess, openConsulClient, openConsulStore } from "../store/open-consul.ts";
+import { openConsulClient, openConsulStore } from "../store/open-consul.ts";
 import { openEmbeddedStore } from "../store/open-embedded.ts";
 import { PENDING_RESTORE } from "../store/rollback.ts";
 import { Sealer } from "../store/seal.ts";

@@ -1,6 +1,6 @@
 // Creates the discovery sources that the server's options describe.
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
-import type { ConsulAccess } from "../store/open-consul.ts";
+import type { ConsulAccess } from "../../agent/io/consul/access.ts";
 import { consulSource } from "./consul.ts";
 import { kubernetesSource } from "./kubernetes.ts";
 import { MesosSource } from "./mesos.ts";

@@ -3,7 +3,13 @@ import { expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import { REUSE_AFTER_MS, type Reservation } from "../catalog/virtual-addresses.ts";
-import { ALL_SERVICES_MAX, changeOfPart, SOURCE_ENDPOINTS_MAX, TASKS_MAX } from "./part-change.ts";
+import {
+  ALL_SERVICES_MAX,
+  changeOfPart,
+  SOURCE_ENDPOINTS_MAX,
+  SOURCE_HOST_NAMES_MAX,
+  TASKS_MAX,
+} from "./part-change.ts";
 
 const EMPTY = { discovered: [], allocations: [], resources: [] };
 const times = <T>(length: number, make: (i: number) => T): T[] =>
@@ -21,6 +27,26 @@ test("a source with too many endpoints loses some of its largest services, and n
   expect(change.putDiscovered.flatMap((one) => one.endpoints)).toHaveLength(SOURCE_ENDPOINTS_MAX);
   expect(change.putDiscovered.at(-1)?.endpoints).toHaveLength(3);
   expect(notes).toHaveLength(11);
+});
+
+test("endpoints with host names have a lower limit, also in the registry's Consul", () => {
+  const named = (name: string, count: number): DiscoveredService => ({
+    name,
+    protocol: "",
+    endpoints: service(name, count).endpoints.map((endpoint) => ({
+      ...endpoint,
+      address: "db.example.",
+      isHostName: true,
+    })),
+  });
+  const part = partOf(named("large", SOURCE_HOST_NAMES_MAX), named("small", 3), service("ip", 5));
+  const { change, notes } = changeOfPart("consul", part, EMPTY, 0);
+  expect(change.putDiscovered.map(({ endpoints }) => endpoints.length)).toEqual([
+    SOURCE_HOST_NAMES_MAX - 3,
+    3,
+    5,
+  ]);
+  expect(notes).toHaveLength(1);
 });
 
 test("sources share one service quota, which does not apply to the registry's Consul", () => {

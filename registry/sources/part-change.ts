@@ -11,7 +11,7 @@ import {
 } from "../../agent/api/operator/discovered.ts";
 import { canonicalJson, readTaskWorkload } from "../../agent/api/resource.ts";
 import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
-import { advertisableAddress } from "../catalog/addresses.ts";
+import { advertisableAddress, advertisableHostName } from "../catalog/addresses.ts";
 import { DISCOVERED_PORTS_MAX } from "../catalog/discovered.ts";
 import { serviceHostOf } from "../catalog/draft.ts";
 import { fairShares } from "../catalog/fair-shares.ts";
@@ -33,6 +33,9 @@ export const TASKS_MAX = 20_000;
  */
 export const SOURCE_ENDPOINTS_MAX = 20_000;
 const ALL_ENDPOINTS_MAX = 60_000;
+/** Limits on endpoints with a host name, for every source. Each uses 17 counter blocks. */
+export const SOURCE_HOST_NAMES_MAX = 2_000;
+const ALL_HOST_NAMES_MAX = 4_000;
 /** Limit per service, whose endpoints must fit into one config unit of 1 MiB. */
 export const ENDPOINTS_MAX = 2_000;
 const ENDPOINT_BYTES_MAX = 600_000;
@@ -60,7 +63,8 @@ export const storedPart = (
 export function changeOfPart(source: string, part: Part, state: Stored, nowMs: number): PartChange {
   const notes = [...part.notes];
   const before = storedPart(source, state);
-  const named = admitted(source, part.services, state, nowMs, notes);
+  const found = admitted(source, part.services, state, nowMs, notes);
+  const named = withinHostNameShare(source, found, state, notes);
   const services = source === REGISTRY_SOURCE ? named : withinShare(source, named, state, notes);
   if (part.tasks.length > TASKS_MAX)
     notes.push(`only ${TASKS_MAX} of ${part.tasks.length} tasks are read`);
@@ -119,6 +123,34 @@ function withinShare(
         `service ${fullName(service)}: sources have too many endpoints, so only ${endpoints.length} are used`,
       );
     return { ...service, endpoints };
+  });
+}
+
+/** Like withinShare(), for the endpoints that have host names. */
+function withinHostNameShare(
+  source: string,
+  services: readonly DiscoveredService[],
+  { discovered }: Stored,
+  notes: string[],
+): readonly DiscoveredService[] {
+  const countOf = ({ endpoints }: DiscoveredService) =>
+    endpoints.filter(({ isHostName }) => isHostName).length;
+  const others = discovered.filter((service) => sourceOf(service) !== source);
+  const used = others.reduce((sum, service) => sum + countOf(service), 0);
+  const shares = fairShares(
+    services.map(countOf),
+    Math.min(SOURCE_HOST_NAMES_MAX, ALL_HOST_NAMES_MAX - used),
+  );
+  return services.map((service, i) => {
+    let left = shares[i] ?? 0;
+    if (countOf(service) <= left) return service;
+    notes.push(
+      `service ${fullName(service)}: too many endpoints have host names, so only ${left} are used`,
+    );
+    return {
+      ...service,
+      endpoints: service.endpoints.filter(({ isHostName }) => !isHostName || left-- > 0),
+    };
   });
 }
 
@@ -202,7 +234,9 @@ function bounded(service: DiscoveredService, notes: string[]): DiscoveredService
   const unique = new Map<string, DiscoveredEndpoint>();
   for (const endpoint of service.endpoints) {
     const { port, servicePort = 0, isUdp = false } = endpoint;
-    const address = advertisableAddress(endpoint.address);
+    const address = (endpoint.isHostName ? advertisableHostName : advertisableAddress)(
+      endpoint.address,
+    );
     const key = `${address} ${String(port).padStart(5, "0")} ${servicePort} ${isUdp}`;
     if (address === undefined) addNote(`other hosts cannot dial the address ${endpoint.address}`);
     else unique.set(key, { ...endpoint, address });

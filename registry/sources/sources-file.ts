@@ -13,6 +13,7 @@ import {
   nonEmptyList,
 } from "../../agent/api/schema/schema-parts.ts";
 import { isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
+import { isConsulUrl } from "../../agent/io/consul/access.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 
 const SOURCES_MAX = 32;
@@ -76,8 +77,19 @@ const kubernetes = fields(
   { notYet: { kubeconfig: "write address, tokenFile and caFile" } },
 );
 
-const consul = fields({ address: url, tokenFile: path.optional(), caFile: path.optional() }).check(
+const consul = fields({
+  address: z
+    .string()
+    .refine(isConsulUrl, "must be http://HOST:PORT, https://HOST:PORT or unix://PATH"),
+  tokenFile: path.optional(),
+  serverName: nonEmpty.optional(),
+  ...tls,
+}).check(
   tlsFits,
+  across(({ address, serverName }, report) => {
+    if (serverName !== undefined && !address.startsWith("https:"))
+      report("needs an address that begins with https://", "serverName");
+  }),
 );
 
 const source = fields({

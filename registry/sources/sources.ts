@@ -2,7 +2,7 @@
 // status`.
 import { REGISTRY_SOURCE, sourceOf } from "../../agent/api/operator/discovered.ts";
 import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
-import type { ConsulAccess } from "../store/open-consul.ts";
+import type { ConsulAccess } from "../../agent/io/consul/access.ts";
 import type { MeshState } from "../store/store.ts";
 import { changeOfPart, storedPart } from "./part-change.ts";
 import { SourceRunner, type SourceRunnerDeps } from "./runner.ts";

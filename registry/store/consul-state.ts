@@ -6,7 +6,8 @@ import { randomBytes } from "node:crypto";
 import type { Log } from "../../agent/base/log.ts";
 import { ok, type Result } from "../../agent/base/result.ts";
 import { Serial } from "../../agent/base/serial.ts";
-import { type ConsulClient, ConsulFailure, type Entry } from "../consul/client.ts";
+import { ConsulFailure } from "../../agent/io/consul/failure.ts";
+import type { ConsulClient, Entry } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
 import {
   type AuditAppend,

@@ -3,32 +3,35 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
+import { ConsulFailure } from "../../agent/io/consul/failure.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
+import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { readAuditPage } from "./audit/reader.ts";
 import { ConsulStore } from "./consul.ts";
 import { padded } from "./consul-pages.ts";
 import type { ConsulStoreConfig } from "./consul-state.ts";
+import { openConsulClient } from "./open-consul.ts";
 import { Sealer } from "./seal.ts";
 import { type Commit, StoreUnavailable, UNDO_CHANGES_MAX } from "./store.ts";
 
 const SEAL_KEY = new Uint8Array(32).fill(7);
-let server: TestConsul;
+let server: StoreConsul;
 beforeAll(async () => {
-  server = await TestConsul.start();
+  server = await startStoreConsul();
 });
 afterAll(() => server.stop());
 
 const deps = () => ({
-  consul: new ConsulClient({ url: server.url }),
+  consul: openConsulClient(server.access),
   clock: systemClock(),
   timers: systemTimers(),
   random: new SeededRandom(1),
   log: SILENT_LOG,
 });
-const newPrefix = () => `mesh-${randomBytes(6).toString("hex")}`;
+const newPrefix = () => `ironmesh/${randomBytes(6).toString("hex")}`;
 const open = (prefix: string, more: Partial<ConsulStoreConfig> = {}) =>
   ConsulStore.open({ prefix, epoch: 7, sealKey: SEAL_KEY, ...more }, deps());
 
@@ -79,7 +82,7 @@ test("servers exchange their latest texts, ignoring closed servers and unsealed 
   expect(await second.exchange("b")).toEqual(["a"]);
   expect(await first.exchange("c")).toEqual(["b"]);
   expect(await second.exchange("b")).toEqual(["c"]);
-  const consul = new ConsulClient({ url: server.url });
+  const consul = openConsulClient(server.access);
   await consul.putKey(`${prefix}/rollouts/x`, "of a stranger");
   expect(await second.exchange("b")).toEqual(["c"]);
   await first.close();
@@ -105,6 +108,24 @@ test("two servers that write at once never lose each other's changes", async () 
   expect(await namesIn(again)).toHaveLength(40);
   expect(await again.audit(100)).toHaveLength(40);
   for (const store of [...stores, again]) await store.close();
+});
+
+test("a write whose response is lost keeps its pages if another server has written after it", async () => {
+  const [prefix, own] = [newPrefix(), deps()];
+  const first = await ConsulStore.open({ prefix, epoch: 7, sealKey: SEAL_KEY }, own);
+  const second = await open(prefix);
+  const transact = own.consul.transact.bind(own.consul);
+  own.consul.transact = async (operations) => {
+    const index = await transact(operations);
+    if (operations[0]?.key !== `${prefix}/head`) return index;
+    await second.commit(put(1, "b"));
+    throw new ConsulFailure("unreachable", "the leader is lost", "");
+  };
+  const outcome = await first.commit(put(0, "a")).catch(String);
+  const third = await open(prefix);
+  expect(await namesIn(third)).toEqual(["a", "b"]);
+  expect(outcome).toContain("whether it stored the change is not known");
+  for (const store of [first, second, third]) await store.close();
 });
 
 test("one token presented to two servers at once makes one host", async () => {

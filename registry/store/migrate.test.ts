@@ -62,7 +62,7 @@ const contents = (registry: Registry, operator: string) =>
     }),
   );
 const migrate = () =>
-  migrateServer({ stateDir, trustDomain: TRUST_DOMAIN, consulAddress: consul.url });
+  migrateServer({ stateDir, trustDomain: TRUST_DOMAIN, consul: { url: consul.url } });
 
 test("a mesh migrates to Consul completely, and neither store starts an empty mesh beside it", async () => {
   await expect(migrate()).rejects.toThrow("no mesh to move");

@@ -1,24 +1,17 @@
-// Opens the Consul store for a config server. The token comes from a file that only its owner can
-// read. The last seen position is recorded in the state directory, so that a restarted server
-// notices a Consul that lost its data or was restored.
-import { existsSync, readFileSync, statSync } from "node:fs";
+// Opens the Consul store for a config server. The last seen position is recorded in the state
+// directory, so that a restarted server notices a Consul that lost its data or was restored.
+import { existsSync, readFileSync } from "node:fs";
 import { basename } from "node:path";
 import * as z from "zod";
 import { SeededRandom } from "../../agent/base/clock.ts";
+import type { ConsulAccess, SettingNames } from "../../agent/io/consul/access.ts";
 import { StateFiles } from "../../agent/io/state-files.ts";
 import { ConsulClient } from "../consul/client.ts";
+import { reloadingCredentials } from "../consul/credentials.ts";
 import { ConsulStore } from "./consul.ts";
 import { type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul-state.ts";
 import { consulNote, embeddedFile } from "./open-embedded.ts";
 import { type OnNewEpoch, type Position, type Store, StoreUnavailable } from "./store.ts";
-
-export interface ConsulAccess {
-  /** `http://HOST:PORT` or `https://HOST:PORT`. */
-  readonly url: string;
-  readonly tokenFile?: string | undefined;
-  /** PEM roots for https; default: the runtime's. */
-  readonly caFile?: string | undefined;
-}
 
 export interface ConsulStoreOptions extends ConsulAccess {
   readonly stateDir: string;
@@ -30,14 +23,9 @@ export interface ConsulStoreOptions extends ConsulAccess {
   readonly first?: () => InitialState;
 }
 
-export function openConsulClient({ url, tokenFile, caFile }: ConsulAccess): ConsulClient {
-  return new ConsulClient({
-    url,
-    credentials: () => ({
-      token: tokenFile === undefined ? undefined : readToken(tokenFile),
-      caPem: caFile === undefined ? undefined : readFileSync(caFile, "utf8"),
-    }),
-  });
+/** Throws ConsulFailure if the files are unusable. Opens no connection yet. */
+export function openConsulClient(access: ConsulAccess, names?: SettingNames): ConsulClient {
+  return new ConsulClient({ ...access, names, credentials: reloadingCredentials(access) });
 }
 
 export async function openConsulStore(
@@ -93,25 +81,6 @@ function emptyInitialState({ stateDir, url, epoch }: ConsulStoreOptions): Initia
     `Consul at ${url} holds no mesh yet, and this server's mesh is in ${embedded}`,
     "`meshctl server migrate` with the same options moves it to Consul; or, to begin an empty mesh there, start once with --new-epoch",
   );
-}
-
-/**
- * Reads the Consul token. Throws if other users can read the file, or if it contains no token. No
- * message includes the token.
- */
-export function readToken(file: string): string {
-  const mode = statSync(file).mode & 0o777;
-  if ((mode & 0o077) !== 0) {
-    throw new Error(
-      `--consul-token-file ${file} can be read by others (mode ${mode.toString(8)}): chmod 600 ${file}`,
-    );
-  }
-  const token = readFileSync(file, "utf8").trim();
-  if (!/^[\x21-\x7e]{1,256}$/.test(token))
-    throw new Error(
-      `--consul-token-file ${file} must contain exactly one token: write Consul's SecretID`,
-    );
-  return token;
 }
 
 const seenShape = z.strictObject({

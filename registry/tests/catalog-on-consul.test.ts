@@ -11,14 +11,14 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
-import { ConsulClient } from "../consul/client.ts";
+import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
 import { type Registry, startRegistry } from "../registry.ts";
+import { openConsulClient } from "../store/open-consul.ts";
 
 const TRUST_DOMAIN = "mesh.test";
 const WITHIN_MS = 40_000;
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-catalog-consul-"));
-let consul: TestConsul;
+let consul: StoreConsul;
 let registry: Registry;
 let operatorToken: string;
 let agent: TestAgent;
@@ -32,13 +32,13 @@ const start = () =>
       listen: { address: "127.0.0.1", port: 0 },
       advertise: ["127.0.0.1"],
       trustDomain: TRUST_DOMAIN,
-      consul: { url: consul.url },
+      consul: consul.access,
     },
     { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
   );
 
 beforeAll(async () => {
-  consul = await TestConsul.start();
+  consul = await startStoreConsul();
   registry = await start();
   operatorToken = readFileSync(registry.operatorTokenFile, "utf8").trim();
   agent = await connectedAgent();
@@ -267,12 +267,12 @@ test("a Consul instance under a declared service's name gets no traffic", async 
 });
 
 test("a Consul that restarts returns no earlier state, and removes no instance from the mesh", async () => {
-  const client = new ConsulClient({ url: consul.url });
-  for (let i = 1; i <= 200; i++) await client.putKey("counter", `${i}`);
+  const client = openConsulClient(consul.access);
+  for (let i = 1; i <= 200; i++) await client.putKey("ironmesh/counter", `${i}`);
   await consul.kill();
   const reads = [
-    async () => (await client.getKey("counter")).value?.value,
-    async () => (await client.getKeys(["counter"])).get("counter"),
+    async () => (await client.getKey("ironmesh/counter")).value?.value,
+    async () => (await client.getKeys(["ironmesh/counter"])).get("ironmesh/counter"),
   ];
   // Many reads wait for the leader, so that some arrive while it replays its log.
   const firstValues = Array.from({ length: 30 }, () => reads)

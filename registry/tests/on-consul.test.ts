@@ -39,16 +39,17 @@ import {
   TestAgent,
 } from "../../test/support/server/config-server-client.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
+import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
 import { publishToConsul } from "../catalog/consul.ts";
-import { ConsulClient } from "../consul/client.ts";
 import { openCa } from "../main.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 import { PREFIX_DEFAULT } from "../store/consul-state.ts";
+import { openConsulClient } from "../store/open-consul.ts";
 
 const TRUST_DOMAIN = "mesh.test";
 const root = mkdtempSync(join(tmpdir(), "ironmesh-on-consul-"));
-let consul: TestConsul;
+let consul: StoreConsul;
 let first: Registry;
 let second: Registry;
 let operatorToken: string;
@@ -60,13 +61,13 @@ const start = (stateDir: string) =>
       listen: { address: "127.0.0.1", port: 0 },
       advertise: ["127.0.0.1"],
       trustDomain: TRUST_DOMAIN,
-      consul: { url: consul.url },
+      consul: consul.access,
     },
     { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
   );
 
 beforeAll(async () => {
-  consul = await TestConsul.start();
+  consul = await startStoreConsul();
   first = await start(join(root, "one"));
   // As an operator would, gives the second server a copy of the CA and nothing else.
   mkdirSync(join(root, "two"), { mode: 0o700 });
@@ -285,9 +286,7 @@ test("an OIDC login begins at one server and ends at another, and both see the s
       (await apiRequest(first, "GET", "/v1/status", undefined, { operator: body.token })).status ===
       status;
     await eventually("the session", () => hasStatus(200));
-    const stored = (await (await fetch(`${consul.url}/v1/kv/?recurse`)).json()) as {
-      Value: string | null;
-    }[];
+    const stored = await consul.request<{ Value: string | null }[]>("GET", "/v1/kv/?recurse");
     const text = stored.map(({ Value }) => atob(Value ?? "")).join();
     expect([CLIENT.secret, body.token].filter((secret) => text.includes(secret))).toEqual([]);
     await operate(second, "DELETE", `/v1/oidc/sessions/${body.operator}`);
@@ -365,7 +364,7 @@ test("with Consul stopped, changes fail and name it, certificates renew, and cha
   await consul.kill();
   const refused = await operate(first, "POST", "/v1/apply", { documents: [workload("late")] });
   expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
-  expect(refused.body.error.message).toContain(`Consul at ${consul.url}`);
+  expect(refused.body.error.message).toContain(`Consul at ${consul.access.url}`);
   expect(refused.body.error.message).toContain("nothing was stored");
   expect(refused.body.error.hint).toContain("traffic is unaffected");
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-3"));
@@ -391,7 +390,7 @@ test("with Consul stopped, changes fail and name it, certificates renew, and cha
 
 test("a server learns which hosts have sessions with other servers, excluding its own", async () => {
   const agent = await connected(second, "vm-5", await joined(first, second, "vm-5"));
-  const client = new ConsulClient({ url: consul.url });
+  const client = openConsulClient(consul.access);
   const [clock, timers] = [systemClock(), systemTimers()];
   const link = publishToConsul(PREFIX_DEFAULT, {
     consul: client,
@@ -456,7 +455,7 @@ test("a Consul token file that other users can read, or that holds no token, is 
         listen: { address: "127.0.0.1", port: 0 },
         advertise: ["127.0.0.1"],
         trustDomain: TRUST_DOMAIN,
-        consul: { url: consul.url, tokenFile },
+        consul: { ...consul.access, tokenFile },
       },
       { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
     );

@@ -231,8 +231,7 @@ fullTierTest()(
     await server.close();
     await migrateServer({
       stateDir,
-      registry: "consul",
-      consulAddress: consul.url,
+      consul: { url: consul.url },
       trustDomain: "mesh.test",
     });
     await start(more);

@@ -67,6 +67,10 @@ function underDeno(deno: string): void {
     ]);
   });
 
+  test("the Consul client passes its own suite, with mutual TLS and reloaded certificates", () => {
+    suites(["registry/consul/client.test.ts"]);
+  });
+
   test("the receive windows of HTTP/2 and their budget pass their own suites", () => {
     suites([
       "agent/base/net/window-budget.test.ts",

@@ -1,10 +1,12 @@
-// The example inventory for Consul on booted machines: config servers on a and b, and an agent and a Consul with ACLs on c.
+// The example inventory for Consul on booted machines: config servers on a and b, and an agent and a Consul with ACLs and mutual TLS on c.
 // Every list variable has at least two elements.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { ANSIBLE_VERSIONS, Ansible, changesOf, sshVariables } from "../ansible/ansible.ts";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { consulCertificate } from "../support/security/consul-certificates.ts";
+import { opensslCa } from "../support/security/openssl-ca.ts";
 import { consulExecutable } from "../support/server/consul.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { enableSsh } from "./support/ssh.ts";
@@ -14,7 +16,18 @@ const isHere = canBoot("the Ansible roles on Consul", ["ansible-playbook", "ssh-
 const TOKEN = "5f0c7a52-8d1e-4b6a-9c3d-2e7f1a4b8c90";
 const MESHCTL = "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl";
 
-async function startConsul(machine: Machine): Promise<void> {
+/** The example's variables for a new certificate. */
+function issue(ca: string) {
+  const files = consulCertificate(ca, { extensions: { subjectAltName: `IP:${ADDRESS.c}` } });
+  return {
+    vault_consul_ca: readFileSync(files.caFile, "utf8"),
+    vault_consul_cert: readFileSync(files.certFile, "utf8"),
+    vault_consul_key: readFileSync(files.keyFile, "utf8"),
+  };
+}
+
+async function startConsul(machine: Machine, ca: string): Promise<void> {
+  for (const [name, text] of Object.entries(issue(ca))) machine.write(`etc/${name}`, text);
   copyFileSync(consulExecutable(), machine.path("opt/consul"));
   const config = {
     server: true,
@@ -22,6 +35,11 @@ async function startConsul(machine: Machine): Promise<void> {
     data_dir: "/var/lib/consul",
     bind_addr: "127.0.0.1",
     client_addr: ADDRESS.c,
+    ports: { https: 8501 },
+    verify_incoming_https: true,
+    ca_file: "/etc/vault_consul_ca",
+    cert_file: "/etc/vault_consul_cert",
+    key_file: "/etc/vault_consul_key",
     disable_update_check: true,
     acl: { enabled: true, default_policy: "deny", tokens: { master: TOKEN } },
   };
@@ -41,6 +59,8 @@ describe.skipIf(!isHere).each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => 
   let b: Machine;
   let c: Machine;
   let inventory: string;
+  let ca: string;
+  let tls: ReturnType<typeof issue>;
 
   const resourceFile = (name: string): string => {
     mkdirSync(`${hosts.directory}/${name}`, { recursive: true });
@@ -57,6 +77,7 @@ describe.skipIf(!isHere).each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => 
       ...sshVariables(`${hosts.directory}/key`),
       mesh_binary: resolve("dist/meshctl"),
       vault_consul_token: TOKEN,
+      ...tls,
       mesh_agent_options: ["access-log errors", "drain-seconds 5"],
       mesh_server_resources: resources.map(resourceFile),
     }),
@@ -77,7 +98,9 @@ describe.skipIf(!isHere).each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => 
     };
     [a, b, c] = await Promise.all([boot("a"), boot("b"), boot("c")]);
     await enableSsh(machines, `${hosts.directory}/key`);
-    await startConsul(c);
+    ca = opensslCa(hosts.directory);
+    tls = issue(ca);
+    await startConsul(c, ca);
     ansible = await Ansible.install(version, hosts.directory, hosts.namespaceOf("c"));
     inventory = `${hosts.directory}/inventory.yml`;
     const example = readFileSync(`${ansible.collection}/examples/inventory-consul.yml`, "utf8")
@@ -116,6 +139,32 @@ describe.skipIf(!isHere).each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => 
 
   test("the second run changes nothing", async () => {
     expect(changesOf(await site(["one", "two"]))).toEqual([0, 0, 0]);
+  });
+
+  test("a new client certificate is installed without a restart", async () => {
+    const pid = () => b.sh("systemctl show -p MainPID ironmesh-server");
+    const before = await pid();
+    tls = issue(ca);
+    await site(["one", "two"], "--limit", "control-2");
+    expect(await b.sh("cat /etc/ironmesh/consul-cert")).toBe(tls.vault_consul_cert.trim());
+    expect(await pid()).toBe(before);
+  });
+
+  test("server install stores Consul's variables, and rejects credentials that the service cannot use", async () => {
+    const install = (changes: string) =>
+      b.sh(`cd /etc/ironmesh; CONSUL_HTTP_ADDR=https://${ADDRESS.c}:8501 CONSUL_HTTP_TOKEN_FILE=consul-token \
+      CONSUL_CACERT=consul-ca CONSUL_CLIENT_CERT=consul-cert CONSUL_CLIENT_KEY=consul-key ${changes} \
+      meshctl server install --registry consul 2>&1 || :`);
+    await b.sh(
+      "cd /etc/ironmesh; rm server.conf; cp -p consul-key /tmp/key; cp consul-key /etc/key",
+    );
+    expect(await install("CONSUL_CLIENT_KEY=/tmp/key")).toContain("its sandbox hides");
+    expect(await install("CONSUL_CLIENT_KEY=/etc/key")).toContain("chown ironmesh-server /etc/key");
+    expect(await install(`CONSUL_HTTP_TOKEN_FILE= CONSUL_HTTP_TOKEN=${TOKEN}`)).toContain(
+      "does not inherit",
+    );
+    expect(await install("")).toContain("the config server runs at");
+    expect(await policiesOn(b)).toEqual(["one", "two"]);
   });
 
   test("a rebuilt first server gets the CA from the second, and deletes a dropped resource", async () => {

@@ -44,6 +44,8 @@ export interface DiscoveredPort {
 export interface DiscoveredEndpoint {
   /** An IP address that other hosts can dial. */
   readonly address: string;
+  /** `address` is a host name instead, which agents resolve. See isDiscoveredName(). */
+  readonly isHostName?: true;
   readonly port: number;
   readonly weight: number;
   readonly labels: Labels;
@@ -92,3 +94,9 @@ export const serviceKey = ({ source, namespace = "default", name }: DiscoveredSe
   source === undefined ? name : `${source}/${namespace}/${name}`;
 
 export const taskKey = ({ source, id }: DiscoveredTask): string => `${source}/${id}`;
+
+/**
+ * True if an endpoint's address is a host name from a discovery source. Only such a name is absolute,
+ * like the target of a CNAME: the compiler removes the trailing dot from the names in resources.
+ */
+export const isDiscoveredName = (address: string): boolean => address.endsWith(".");

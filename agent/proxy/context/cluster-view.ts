@@ -1,6 +1,7 @@
 // Builds the view of a snapshot's cluster for one local identity: the address and dial settings of
 // each endpoint.
 
+import { isDiscoveredName } from "../../api/operator/discovered.ts";
 import { isVirtual } from "../../base/net/ip-text.ts";
 import type { MeshTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
 import {
@@ -245,7 +246,7 @@ export function undeclaredPortView(
   hostNames: ResolvedHosts,
   undeclared: UndeclaredPort,
 ): ClusterView {
-  const { tables, snapshot } = mesh;
+  const { tables } = mesh;
   const { address: vip, port, isFromHost, isUdp } = undeclared;
   const view = passThroughView(undeclared);
   const by = { identity, plain: {}, connectTimeoutMs: view.limits.connectTimeoutMs };
@@ -254,7 +255,7 @@ export function undeclaredPortView(
     const plain = { ...unknownEndpointAt({ address, port }), ...(isUdp ? { isUdp } : {}) };
     if (mesh.ownPortAt(plain, isUdp) !== undefined) return withLocalPolicy(mesh, plain) ?? [];
     if (mesh.isOwnAddress(address)) return isFromHost ? plain : [];
-    return { ...(snapshot.endpoints[meshEndpointAt(mesh, plain) ?? -1] ?? plain), address };
+    return withRemotePolicy(mesh, plain);
   });
   const renew = (): ClusterView => undeclaredPortView(mesh, identity, hostNames, undeclared);
   return {
@@ -265,6 +266,12 @@ export function undeclaredPortView(
     groups: endpoints.map((_, at) => ({ priority: at, weight: 1, positions: [at] })),
     lookups: names.length === 0 ? undefined : { names, renew },
   };
+}
+
+/** Returns the endpoint of the workload at the same address and port, or else `plain` itself. */
+function withRemotePolicy(mesh: Mesh, plain: Endpoint): Endpoint {
+  const declared = mesh.snapshot.endpoints[meshEndpointAt(mesh, plain) ?? -1];
+  return declared === undefined ? plain : { ...declared, address: plain.address };
 }
 
 /** Returns the index of a workload's endpoint with the same address, port and transport. */
@@ -327,7 +334,8 @@ function withLocalPolicy(mesh: Mesh, endpoint: Endpoint | undefined): Endpoint |
 /**
  * Returns the endpoints at a host name's addresses. Those on this host are subject to its policies.
  * Two of them are left out: a name that the client chose, which could bypass the host's firewall,
- * and a port of a gateway, which would forward to itself.
+ * and a port of a gateway, which would forward to itself. A discovered name's addresses count as if
+ * the source had listed them, so a workload's port gets mTLS.
  */
 function lookedUp(
   mesh: Mesh,
@@ -336,7 +344,8 @@ function lookedUp(
   hostNames: ResolvedHosts,
 ): Endpoint[] {
   return endpointsAt(endpoint, hostNames.find(endpoint.address)).flatMap((found) => {
-    if (!mesh.isOwnAddress(found.address)) return found;
+    if (!mesh.isOwnAddress(found.address))
+      return isDiscoveredName(endpoint.address) ? withRemotePolicy(mesh, found) : found;
     if (cluster.goesByName === true || isGatewayPort(mesh.snapshot, found)) return [];
     return withLocalPolicy(mesh, { ...found, lookup: undefined }) ?? [];
   });

@@ -1,5 +1,7 @@
 // Finds the addresses that a name would have without the mesh, for traffic that its service does
 // not handle (Service.undeclaredPorts).
+
+import { isDiscoveredName } from "../../api/operator/discovered.ts";
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import type { Tables } from "../../policy/lookup/tables.ts";
 import type { Service, Snapshot } from "../../policy/snapshot.ts";
@@ -23,11 +25,13 @@ export function realAddressesOf(
 ): RealAddresses {
   const service = tables.passingServiceAt(vip);
   if (service === undefined) return { addresses: [], names: [] };
-  const names = service.undeclaredPorts === "host" ? [service.host] : [];
-  const all =
-    names.length === 0
-      ? endpointAddresses(tables.snapshot, service)
-      : (hostNames.find(service.host)?.positions ?? []).filter((one) => one !== undefined);
+  const isByHost = service.undeclaredPorts === "host";
+  const listed = isByHost ? [] : endpointAddresses(tables.snapshot, service);
+  const names = isByHost ? [service.host] : listed.filter(isDiscoveredName).slice(0, ADDRESSES_MAX);
+  const all = [
+    ...listed.filter((address) => !isDiscoveredName(address)),
+    ...names.flatMap((name) => hostNames.find(name)?.positions ?? []),
+  ].filter((address) => address !== undefined);
   const rankOf = (address: string): number => Number(isIpv6Text(address) !== isIpv6Text(vip));
   return { addresses: all.sort((a, b) => rankOf(a) - rankOf(b)).slice(0, ADDRESSES_MAX), names };
 }

@@ -5,6 +5,8 @@
 //
 //   unknown --want--> resolving --result, failure--> waiting --due--> resolving
 //                                                       `--due, and unused--> unknown
+
+import { isDiscoveredName } from "../../api/operator/discovered.ts";
 import { Backoff } from "../../base/backoff.ts";
 import type { Random, Timer, Timers } from "../../base/clock.ts";
 import { isIpv6Text, isLoopback } from "../../base/net/ip-text.ts";
@@ -12,7 +14,7 @@ import { canonicalAddress } from "../../policy/match/address-block.ts";
 import type { ResolutionEvent } from "../../policy/resolved-hosts.ts";
 import type { AddressType } from "../../protocol/dns-lookup.ts";
 import type { LookupOutcome } from "./lookup.ts";
-import { unusableAddress } from "./unusable-address.ts";
+import { unusableAddress, unusableForSource } from "./unusable-address.ts";
 
 /** Lower bound for the TTL of a result. */
 export const LOOKUP_TTL_SECONDS_MIN = 5;
@@ -120,6 +122,11 @@ export class DnsRefresher {
     this.#inFlight++;
     const { name } = watched;
     const done = (result: Result): void => this.#onResolved(watched, result);
+    // A source must not reach loopback through /etc/hosts.
+    if (isDiscoveredName(name)) {
+      this.#search(name, [name.slice(0, -1)], done);
+      return;
+    }
     const listed = this.#fromHostsFile(name);
     if (listed !== undefined) {
       done(listed);
@@ -206,7 +213,8 @@ export class DnsRefresher {
     const most = found.length === 0 ? ABSENT_TTL_SECONDS_MAX : LOOKUP_TTL_SECONDS_MAX;
     const ttlSeconds = Math.min(most, Math.max(LOOKUP_TTL_SECONDS_MIN, reportedTtl));
     const resolver = (relevant[0] ?? first).resolver;
-    return { is: "resolved", name, ...screened(found, unusableAddress), ttlSeconds, resolver };
+    const whyNot = isDiscoveredName(name) ? unusableForSource : unusableAddress;
+    return { is: "resolved", name, ...screened(found, whyNot), ttlSeconds, resolver };
   }
 }
 

@@ -9,6 +9,10 @@ export function unusableAddress(address: string): string | undefined {
   return four !== undefined ? unusable4(four) : six !== undefined ? unusable6(six) : "no address";
 }
 
+/** A discovery source must not reach a cloud's metadata service either. Only a resource may name it. */
+export const unusableForSource = (address: string): string | undefined =>
+  address.startsWith("169.254.") ? "link-local" : unusableAddress(address);
+
 function unusable4([first = 0]: readonly number[]): string | undefined {
   if (first === 0) return "no host";
   if (first === 127) return "loopback";

@@ -21,7 +21,7 @@ export const addCa: AddCommand = (program, cli) => {
   examples(ca, "meshctl ca import ./cacerts", "meshctl ca move-root-key /mnt/usb/root-key.pem");
   for (const add of [addImport, addCsr, addMoveRootKey, addRenew, addRevoke]) add(ca, cli);
   defineRotate(withServerOptions(ca.command("rotate"), "advertise"), cli, (own) =>
-    optionsOf(own, cli.programs),
+    optionsOf(own, cli.programs, cli.terminal),
   );
 };
 
@@ -33,7 +33,7 @@ const addImport: AddCommand = (ca, { programs, terminal }) => {
     )
     .argument("<dir>", "directory in the layout of Istio's cacerts secret")
     .action(async (directory: string, _, own: Command) =>
-      report(terminal, await (await open(own, programs)).import(directory)),
+      report(terminal, await (await open(own, programs, terminal)).import(directory)),
     );
   examples(
     command,
@@ -49,7 +49,7 @@ const addCsr: AddCommand = (ca, { programs, terminal }) => {
       "Creates a key that stays on this server, and prints a certificate signing request (CSR) for your CA. Each run uses the same key until you import its certificate.",
     )
     .action(async (_, own: Command) => {
-      terminal.out((await (await open(own, programs)).csr()).trimEnd());
+      terminal.out((await (await open(own, programs, terminal)).csr()).trimEnd());
       terminal.err("next: sign the request with your CA, then run `meshctl ca import DIR`");
     });
   examples(command, "meshctl ca csr > ca.csr");
@@ -63,7 +63,7 @@ const addMoveRootKey: AddCommand = (ca, { programs, terminal }) => {
     )
     .argument("<file>", "new file, or one that already holds this key")
     .action(async (file: string, _, own: Command) => {
-      (await open(own, programs)).moveRootKey(file);
+      (await open(own, programs, terminal)).moveRootKey(file);
       terminal.out(`moved the root key to ${file}`);
       terminal.err("next: store two copies offline; `meshctl ca renew` needs the key every year");
     });
@@ -76,7 +76,7 @@ const addRenew: AddCommand = (ca, { programs, terminal }) => {
     .description("Signs a new intermediate for one year. The server does not store the root key.")
     .requiredOption("--root-key <file>", "file from `meshctl ca move-root-key`")
     .action(async ({ rootKey }: { readonly rootKey: string }, own: Command) =>
-      report(terminal, await (await open(own, programs)).renew(rootKey)),
+      report(terminal, await (await open(own, programs, terminal)).renew(rootKey)),
     );
   examples(command, "meshctl ca renew --root-key /mnt/usb/root-key.pem");
 };
@@ -90,15 +90,15 @@ function withServerOptions(command: Command, ...names: readonly string[]): Comma
   );
 }
 
-const open = async (command: Command, programs: Programs) =>
-  programs.ca(await optionsOf(command, programs));
+const open = async (command: Command, programs: Programs, terminal: Terminal) =>
+  programs.ca(await optionsOf(command, programs, terminal));
 
-function optionsOf(command: Command, programs: Programs) {
+function optionsOf(command: Command, programs: Programs, terminal: Terminal) {
   const isTyped = ["config", "stateDir"].some(
     (name) => command.getOptionValueSource(name) === "cli",
   );
   if (!isTyped && existsSync(SERVER_CONFIG)) command.setOptionValue("config", SERVER_CONFIG);
-  return serverOptionsOf(command, programs);
+  return serverOptionsOf(command, programs, terminal.env);
 }
 
 function report(terminal: Terminal, installed: InstalledIntermediate): void {

@@ -5,6 +5,7 @@ import type { Command } from "commander";
 import { usage } from "../../base/failure.ts";
 import type { AddCommand } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
+import { withConsulLines } from "../../options/consul-options.ts";
 import {
   addServerOptions,
   SERVER_STATE_DIR,
@@ -21,7 +22,7 @@ export const addServerInstall: AddCommand = (server, { programs, terminal }) => 
       `Installs this executable, the server's unit and its user, writes the given options to ${SERVER_CONFIG}, and starts the server. It needs root and systemd. Run it again after an upgrade.`,
     )
     .action(async (_, own: Command) => {
-      const { stateDir, isNewEpoch, consulTokenFile } = await serverOptionsOf(own, programs);
+      const { stateDir, isNewEpoch, consul } = await serverOptionsOf(own, programs, terminal.env);
       if (stateDir !== SERVER_STATE_DIR)
         throw usage(
           `the service keeps its state in ${SERVER_STATE_DIR}`,
@@ -32,7 +33,7 @@ export const addServerInstall: AddCommand = (server, { programs, terminal }) => 
           "--new-epoch is for one start, not for a service",
           `stop the service, run \`meshctl server --config ${SERVER_CONFIG} --new-epoch\` until it has started, then start the service`,
         );
-      const url = installServer(typedLines(own), consulTokenFile);
+      const url = installServer(withConsulLines(typedLines(own), consul), consul);
       terminal.out(`the config server runs at ${url}, and starts at every boot`);
       const token = join(SERVER_STATE_DIR, "operator-token");
       if (!existsSync(token)) return; // operators have tokens of their own by now

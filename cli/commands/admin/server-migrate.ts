@@ -1,6 +1,7 @@
 // Implements `meshctl server migrate`: moves the mesh's state from the embedded store to Consul.
 import { existsSync } from "node:fs";
 import type { Command } from "commander";
+import type { Environment } from "../../../agent/io/consul/access.ts";
 import type { AddCommand } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
 import type { Programs } from "../../options/programs.ts";
@@ -14,7 +15,7 @@ export const addServerMigrate: AddCommand = (server, { programs, terminal }) => 
       "Copies resources, hosts, operators, tokens and the audit log to Consul atomically. Stop the server first, and pass the options that it will run with. Tokens and certificates stay valid.",
     )
     .action(async (_, own: Command) => {
-      const options = await stoppedServerOptionsOf(own, programs);
+      const options = await stoppedServerOptionsOf(own, programs, terminal.env);
       const { version, resources, hosts } = await programs.migrate(options);
       terminal.out(
         `moved to Consul: version ${version} with ${resources} resources and ${hosts} hosts`,
@@ -37,8 +38,8 @@ export const addStoppedServerOptions = (command: Command): Command =>
     `read options from this file (default: ${SERVER_CONFIG}, if no options are given)`,
   );
 
-export function stoppedServerOptionsOf(own: Command, programs: Programs) {
+export function stoppedServerOptionsOf(own: Command, programs: Programs, env: Environment) {
   if (typedLines(own).length === 0 && existsSync(SERVER_CONFIG))
     own.setOptionValueWithSource("config", SERVER_CONFIG, "cli");
-  return serverOptionsOf(own, programs);
+  return serverOptionsOf(own, programs, env);
 }

@@ -12,10 +12,10 @@ export const addServerRotateSecret: AddCommand = (server, { programs, terminal }
       "Creates a new mesh secret, and encrypts and authenticates the store with it. Stop all config servers first, and run this on one of them. If it is interrupted, repeat it there.",
     )
     .action(async (_, own: Command) => {
-      const options = await stoppedServerOptionsOf(own, programs);
+      const options = await stoppedServerOptionsOf(own, programs, terminal.env);
       const file = await programs.rotateSecret(options);
       terminal.out(`wrote a new mesh secret to ${file}`);
-      const copy = options.registry === "consul" ? "copy that file to each other server, " : "";
+      const copy = options.consul !== undefined ? "copy that file to each other server, " : "";
       terminal.err(`next: ${copy}run \`systemctl start ${SERVER_UNIT}\`, and take a new backup`);
     });
   examples(command, "meshctl server rotate-secret");

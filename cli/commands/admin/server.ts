@@ -30,7 +30,7 @@ export const addServer: AddCommand = (program, cli) => {
     // Options after the name of a subcommand belong to the subcommand.
     .enablePositionalOptions()
     .action(async ({ checkConfig }: { readonly checkConfig?: string }, own: Command) => {
-      const options = await serverOptionsOf(own, programs);
+      const options = await serverOptionsOf(own, programs, terminal.env);
       if (checkConfig === undefined) setExitCode(await programs.server(options));
       else terminal.out(`${checkConfig} is a valid file of options`);
     });

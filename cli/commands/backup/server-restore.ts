@@ -6,6 +6,7 @@ import { writeAtomicSync } from "../../../agent/io/atomic-file.ts";
 import { usage } from "../../base/failure.ts";
 import type { AddCommand, CommandContext } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
+import { withConsulLines } from "../../options/consul-options.ts";
 import {
   addServerOptions,
   SERVER_STATE_DIR,
@@ -59,20 +60,20 @@ async function restore(file: string, own: Command, cli: CommandContext): Promise
   for (const line of lines) terminal.out(`option ${clean(line)}`);
   if (dryRun) return;
   const ownLines = [...lines, `state-dir ${stateDir}`];
-  const options = await serverOptionsOf(parseLines(ownLines), programs);
-  if (isService) prepareServer([], options.consulTokenFile);
+  const options = await serverOptionsOf(parseLines(ownLines), programs, terminal.env);
+  if (isService) prepareServer([], options.consul);
   const hasNewEpoch = await backup.restore(options);
   if (!hasNewEpoch) terminal.out("Consul still holds the mesh: restored only the server's files");
   if (!isService) {
     const config = join(stateDir, "server.conf");
-    writeAtomicSync(config, `${ownLines.join("\n")}\n`);
+    writeAtomicSync(config, `${withConsulLines(ownLines, options.consul).join("\n")}\n`);
     terminal.err(
       `next: start \`meshctl server --config ${config}\`, then run \`meshctl server review --state-dir ${stateDir}\``,
     );
     return;
   }
-  replaceServerConfig(lines);
-  terminal.out(`the config server runs at ${installServer([], options.consulTokenFile)}`);
+  replaceServerConfig(withConsulLines(lines, options.consul));
+  terminal.out(`the config server runs at ${installServer([], options.consul)}`);
   if (!hasNewEpoch) return;
   terminal.err(`waiting ${HOSTS_WAIT_MS / 1_000} s for the hosts' evidence`);
   await terminal.sleep(HOSTS_WAIT_MS);

@@ -97,7 +97,7 @@ function filesOf(path: string, losses: Loss[]): string[] {
 }
 
 /** Throws CommandFailure for a file that is missing, unreadable or too large. */
-export function readBounded(file: string): string {
+function readBounded(file: string): string {
   try {
     if (statSync(file).size <= INPUT_BYTES_MAX) return readFileSync(file, "utf8");
   } catch (error) {

@@ -118,8 +118,8 @@ if (isFull)
     };
     const run = (changes: object) => meshctl(["import", "consul"], { env: { ...env, ...changes } });
     expect((await run({})).out).toContain("name: consul.default");
-    for (const changes of [{ CONSUL_CACERT: "" }, { CONSUL_TLS_SERVER_NAME: "other.test" }])
-      expect((await run(changes)).err).toContain("cannot read from Consul at https://");
+    expect((await run({ CONSUL_CACERT: "" })).err).toMatch(/not trusted.*\nset CONSUL_CACERT/);
+    expect((await run({ CONSUL_TLS_SERVER_NAME: "other.test" })).err).toContain("for another name");
     expect((await run({ CONSUL_HTTP_SSL_VERIFY: "false" })).exitCode).toBe(2);
   });
 

@@ -9,9 +9,11 @@ import { UID } from "./ports.ts";
 export const SECOND_PORT = 15_011;
 export const ON_CONSUL = ["--registry", "consul", "--consul-address", "http://127.0.0.1:8500"];
 
-export async function startConsul(hosts: Hosts): Promise<void> {
+export const startConsul = (hosts: Hosts): Promise<void> => startConsulWith(hosts, []);
+
+export async function startConsulWith(hosts: Hosts, flags: readonly string[]): Promise<void> {
   const command = [consulExecutable(), "agent", "-dev", "-bind=127.0.0.1", "-client=127.0.0.1"];
-  hosts.spawn("c", command, { uid: 0, log: "consul" });
+  hosts.spawn("c", [...command, ...flags], { uid: 0, log: "consul" });
   await eventually(
     "Consul elects a leader",
     async () => {

@@ -8,5 +8,5 @@ process.exitCode = await runServer({
   listen: "127.0.0.1:0",
   advertise: ["127.0.0.1"],
   logLevel: "error",
-  ...(consulAddress === undefined ? {} : { registry: "consul", consulAddress }),
+  ...(consulAddress === undefined ? {} : { consul: { url: consulAddress } }),
 });

@@ -6,9 +6,10 @@ import { request as httpRequest } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
+import type { ConsulAccess } from "../../../agent/io/consul/access.ts";
 import { freePort } from "../base/free-port.ts";
 
-const READY_WITHIN_MS = 20_000;
+const READY_WITHIN_MS = 120_000;
 
 /**
  * The path of Consul: IRONMESH_CONSUL, or the executable that `.ci/consul` finds or fetches. Throws
@@ -27,8 +28,10 @@ export function consulExecutable(): string {
 export interface TestConsulOptions {
   /** Enables ACLs, with default deny and a bootstrap token. */
   readonly hasAcl?: boolean;
-  /** PEM files for its HTTPS port. */
-  readonly tls?: { readonly certificate: string; readonly key: string };
+  /** Enables ACLs like `hasAcl`, with a token that all agents of a cluster share. */
+  readonly managementToken?: string;
+  /** PEM files for its HTTPS port. With `clientCa`, it requires client certificates. */
+  readonly tls?: { readonly certificate: string; readonly key: string; readonly clientCa?: string };
   /** Default: consulExecutable(). */
   readonly executable?: string;
   /** Further keys of the agent's configuration. */
@@ -38,6 +41,8 @@ export interface TestConsulOptions {
 export class TestConsul {
   readonly url: string;
   readonly httpsUrl: string;
+  readonly unixUrl: string;
+  readonly access: ConsulAccess;
   readonly #directory: string;
   readonly #options: TestConsulOptions;
   #child: ChildProcess | undefined;
@@ -50,7 +55,11 @@ export class TestConsul {
     this.httpsUrl = `https://127.0.0.1:${https}`;
     this.#options = options;
     this.#directory = mkdtempSync(join(tmpdir(), "ironmesh-consul-"));
-    const { tls, hasAcl } = options;
+    this.unixUrl = `unix://${this.#directory}/http`;
+    this.access = { url: this.url };
+    const { tls, hasAcl, managementToken } = options;
+    this.managementToken = managementToken;
+    const tokens = { master: managementToken, agent: managementToken };
     writeFileSync(
       join(this.#directory, "consul.json"),
       JSON.stringify({
@@ -60,6 +69,8 @@ export class TestConsul {
         data_dir: join(this.#directory, "data"),
         bind_addr: "127.0.0.1",
         client_addr: "127.0.0.1",
+        ...(tls && { addresses: { http: `127.0.0.1 ${this.unixUrl}` } }),
+        performance: { raft_multiplier: 1 },
         ...options.config,
         ports: {
           http,
@@ -71,15 +82,26 @@ export class TestConsul {
           grpc: -1,
           ...options.config?.ports,
         },
-        performance: { raft_multiplier: 1 },
         disable_update_check: true,
         leave_on_terminate: false,
         ui: false,
         ...(tls === undefined
           ? {}
-          : { cert_file: tls.certificate, key_file: tls.key, verify_incoming: false }),
-        ...(hasAcl === true
-          ? { acl: { enabled: true, default_policy: "deny", enable_token_persistence: true } }
+          : {
+              cert_file: tls.certificate,
+              key_file: tls.key,
+              ca_file: tls.clientCa,
+              verify_incoming_https: tls.clientCa !== undefined,
+            }),
+        ...(hasAcl === true || managementToken !== undefined
+          ? {
+              acl: {
+                enabled: true,
+                default_policy: "deny",
+                enable_token_persistence: true,
+                tokens,
+              },
+            }
           : {}),
       }),
     );
@@ -165,7 +187,13 @@ export class TestConsul {
       const { text } = await exchange(this.url, "GET", "/v1/status/leader");
       if (!/:\d+/.test(text)) return false;
       if (this.#options.hasAcl === true) return true; // With ACLs the catalog is not visible without a token.
-      const nodes = await exchange(this.url, "GET", "/v1/catalog/nodes");
+      const nodes = await exchange(
+        this.url,
+        "GET",
+        "/v1/catalog/nodes?consistent",
+        undefined,
+        this.managementToken,
+      );
       return nodes.text.includes("consul-1");
     } catch {
       return false; // Consul is not listening yet.

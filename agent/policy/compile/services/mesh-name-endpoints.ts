@@ -1,5 +1,7 @@
 // Resolves a ServiceEntry's endpoints that are names of other services. No DNS resolver knows such a
 // name, so the endpoint stands for the endpoints of that service, with their mTLS identities.
+
+import { isDiscoveredName } from "../../../api/operator/discovered.ts";
 import { HostResolver, isMeshHost, wireName } from "../../match/hosts.ts";
 import { isPublicTopLevel } from "../../match/public-top-level.ts";
 import type { ProblemList } from "../inputs/rule.ts";
@@ -20,7 +22,7 @@ export function withMeshNamesResolved(
   };
   const expand = (host: string, endpoint: EndpointSource): readonly EndpointSource[] => {
     const { address, lookup } = endpoint;
-    if (lookup === undefined) return [endpoint];
+    if (lookup === undefined || isDiscoveredName(address)) return [endpoint];
     const named = otherService(host, endpoint);
     if (named === undefined && !address.endsWith(".mesh")) return [endpoint];
     problems.work?.spend(named?.endpoints.length ?? 0);

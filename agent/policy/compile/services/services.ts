@@ -2,6 +2,7 @@
 // ServiceEntries.
 
 import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
+import { isDiscoveredName } from "../../../api/operator/discovered.ts";
 import { isOneAddress, isUnixSocket } from "../../../api/schema/policy-values.ts";
 import { isUdpPort } from "../../../api/schema/port-protocol.ts";
 import { SYSTEM_NAMESPACE } from "../../../api/schema/spiffe.ts";
@@ -170,9 +171,12 @@ function sourceOf(
       const isFree = entry !== undefined && isWithoutAddress(service.host, entry);
       return isFree && read.protocol === "tcp" && !read.isTls ? { ...read, takesAll: true } : read;
     }),
-    endpoints: [...listed, ...own],
+    endpoints: [...listed.map(withDiscoveredLookup), ...own],
   };
 }
+
+const withDiscoveredLookup = (endpoint: CatalogEndpoint): EndpointSource =>
+  isDiscoveredName(endpoint.address) ? { ...endpoint, lookup: "all" } : endpoint;
 
 /** A ServiceEntry's host may be a real DNS name, and a discovered service has one in its source. */
 function undeclaredPortsOf(

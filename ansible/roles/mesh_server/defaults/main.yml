@@ -5,6 +5,9 @@ mesh_server_plugin_files: ""
 mesh_server_cacerts: ""
 mesh_server_cluster: "{{ groups['mesh_server'] | default([inventory_hostname]) }}"
 mesh_server_consul_token: ""
+mesh_server_consul_ca: ""
+mesh_server_consul_cert: ""
+mesh_server_consul_key: ""
 mesh_server_vault_credential: ""
 mesh_server_resource_set: default
 mesh_server_resources_confirm: false

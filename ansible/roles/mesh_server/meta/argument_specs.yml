@@ -50,6 +50,19 @@ argument_specs:
         default: ""
         no_log: true
         description: The ACL token for Consul. The role writes it to /etc/ironmesh/consul-token, and adds the option consul-token-file.
+      mesh_server_consul_ca:
+        type: str
+        default: ""
+        description: The CA certificates that verify Consul, as PEM text. The role adds the option consul-ca-file.
+      mesh_server_consul_cert:
+        type: str
+        default: ""
+        description: The client certificate for Consul, as PEM text. The role adds the option consul-cert-file.
+      mesh_server_consul_key:
+        type: str
+        default: ""
+        no_log: true
+        description: The key of the client certificate, as PEM text. The role adds the option consul-key-file.
   resources:
     short_description: Applies resources to the mesh. Run it on one config server.
     options:

@@ -95,18 +95,18 @@
   when: mesh_server_plugin_files | length > 0
   diff: false
 
-# In check mode the server's user may not exist yet.
-- name: Install the token for Consul
+# In check mode the server's user may not exist yet. The server reloads these files, so a change needs no restart.
+- name: Install the credentials for Consul
   ansible.builtin.copy:
-    content: "{{ mesh_server_consul_token }}"
-    dest: "{{ mesh_server_consul_token_file }}"
+    content: "{{ lookup('ansible.builtin.vars', 'mesh_server_consul_' ~ item) }}"
+    dest: /etc/ironmesh/consul-{{ item }}
     owner: "{{ omit if ansible_check_mode else 'ironmesh-server' }}"
     group: root
     mode: "0600"
-  when: mesh_server_consul_token | length > 0
+  loop: "{{ mesh_server_consul_credentials }}"
+  when: lookup('ansible.builtin.vars', 'mesh_server_consul_' ~ item) | length > 0
   no_log: true
   diff: false
-  notify: Restart the server
 
 # The server reads this file at each use, so a change needs no restart.
 - name: Install the credential for Vault
