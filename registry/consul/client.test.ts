@@ -1,7 +1,7 @@
 // Tests the Consul client against a real Consul with ACLs and TLS.
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { chmodSync, copyFileSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { chmodSync, copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ConsulAccess } from "../../agent/io/consul/access.ts";
@@ -63,7 +63,12 @@ test("the client connects with a certificate from an intermediate CA, with a ser
   await write("tls/b", { serverName: "server.dc1.consul" });
   await write("tls/c", { serverName: "127.0.0.1" });
   await write("tls/d", { url: consul.unixUrl });
-  expect(await as(consul.managementToken).keysBelow("tls/")).toHaveLength(4);
+  const both = join(directory, "key-and-certificate");
+  writeFileSync(both, `${readFileSync(valid.keyFile)}${readFileSync(valid.certFile)}`, {
+    mode: 0o600,
+  });
+  await write("tls/e", { certFile: both, keyFile: both });
+  expect(await as(consul.managementToken).keysBelow("tls/")).toHaveLength(5);
 });
 
 test("each failure of TLS or of the token names its cause and its remedy, and writes nothing", async () => {

@@ -9,6 +9,9 @@ import { ConsulFailure } from "./failure.ts";
 
 export type ConsulTls = Pick<ClientTls, "cert" | "key"> & { readonly ca?: string };
 
+const CERTIFICATES = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
+const KEYS = /-----BEGIN ((?:RSA |EC )?PRIVATE KEY)-----[^-]+-----END \1-----/g;
+
 /** Undefined: no token is configured. Throws ConsulFailure. */
 export function readConsulToken({ tokenFile, token }: ConsulAccess): string | undefined {
   if (tokenFile === undefined && token === undefined) return undefined;
@@ -23,8 +26,13 @@ export function readConsulToken({ tokenFile, token }: ConsulAccess): string | un
 /** Returns `known` itself if the files still have its content. Throws ConsulFailure. */
 export function readConsulTls(access: ConsulAccess, known?: ConsulTls): ConsulTls {
   const { caFile, certFile, keyFile } = access;
-  const ca = caFile && filesAt(caFile).map(readText).join("\n");
-  const [cert, key] = [certFile && readText(certFile), keyFile && readText(keyFile)];
+  const ca =
+    caFile &&
+    filesAt(caFile)
+      .map((file) => readPem(file, CERTIFICATES))
+      .join("");
+  const cert = certFile && readPem(certFile, CERTIFICATES);
+  const key = keyFile && readPem(keyFile, KEYS);
   if (known !== undefined && known.ca === ca && known.cert === cert && known.key === key)
     return known;
   if (ca !== undefined) parsePem(caFile, "certificate", () => new X509Certificate(ca));
@@ -57,6 +65,10 @@ const filesAt = (path: string): readonly string[] =>
           .sort()
       : [path],
   );
+
+/** One file may hold both a key and certificates, and Deno parses only the first block. */
+const readPem = (file: string, blocks: RegExp): string =>
+  (readText(file).match(blocks) ?? []).map((block) => `${block}\n`).join("");
 
 const readText = (file: string): string => withFileErrors(file, () => readFileSync(file, "utf8"));
 

@@ -82,7 +82,7 @@ function diagnoseTls(code: string, reason: string, attempt: Attempt): Diagnosis 
   if (/CERT|^UNABLE_TO_|^INVALID_(?:CA|PURPOSE)$/.test(code))
     return [
       `has a certificate that is not trusted (${code})`,
-      `set ${names.caFile} to the CA that signed it`,
+      `set ${names.caFile} to the CA that signed it, and check its dates and its usage serverAuth`,
     ];
   if (code === "ERR_SSL_WRONG_VERSION_NUMBER")
     return ["does not use TLS on this port", `set ${names.url} to its HTTPS port, usually 8501`];
@@ -144,7 +144,7 @@ export function responseFailure(
     return token === undefined
       ? refused("it has ACLs, and no token is set", `set ${names.tokenFile}; ${whenDenied}`)
       : refused(`the token lacks permission (${quote})`, whenDenied);
-  if (status === 401) return refused(quote, "if a proxy asks for a login, set CONSUL_HTTP_AUTH");
+  if (status === 401) return refused("401", "if a proxy asks for a login, set CONSUL_HTTP_AUTH");
   if (status === 403)
     return refused(quote, "check allow_write_http_from and block_endpoints in its http_config");
   if (status < 500 && status !== 429)

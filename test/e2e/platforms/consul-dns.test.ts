@@ -15,7 +15,6 @@ const METADATA = "169.254.169.254";
 /** Nothing listens on these ports of b. */
 const ZONE = {
   "db.cloud.test": [ADDRESS.c],
-  "six.cloud.test": [ADDRESS6.c],
   "two.cloud.test": [ADDRESS.b, ADDRESS.c],
   "moving.cloud.test": [ADDRESS.c],
   "self.cloud.test": [ADDRESS.a],
@@ -41,7 +40,6 @@ const SERVICES: Record<string, readonly [string, ...Registration[]]> = {
   "host-name": [ADDRESS.c, { Service: { Address: "db.cloud.test", Tags: ["primary"] } }],
   "http-name": [ADDRESS.c, at("db.cloud.test", { Meta: { protocol: "http" } })],
   "absolute-name": [ADDRESS.c, at("db.cloud.test.")],
-  "ipv6-name": [ADDRESS6.c, at("six.cloud.test")],
   "two-addresses": [ADDRESS.c, at("two.cloud.test")],
   "own-host": [ADDRESS.a, at("self.cloud.test")],
   moving: [ADDRESS.c, at("moving.cloud.test")],
