@@ -44,7 +44,7 @@ export interface DiscoveredPort {
 export interface DiscoveredEndpoint {
   /** An IP address that other hosts can dial. */
   readonly address: string;
-  /** `address` is a host name instead, which agents resolve. See isDiscoveredName(). */
+  /** `address` is a host name with a trailing dot instead, which agents resolve. */
   readonly isHostName?: true;
   readonly port: number;
   readonly weight: number;
@@ -94,9 +94,3 @@ export const serviceKey = ({ source, namespace = "default", name }: DiscoveredSe
   source === undefined ? name : `${source}/${namespace}/${name}`;
 
 export const taskKey = ({ source, id }: DiscoveredTask): string => `${source}/${id}`;
-
-/**
- * True if an endpoint's address is a host name from a discovery source. Only such a name is absolute,
- * like the target of a CNAME: the compiler removes the trailing dot from the names in resources.
- */
-export const isDiscoveredName = (address: string): boolean => address.endsWith(".");

@@ -79,6 +79,7 @@ function diagnoseTls(code: string, reason: string, attempt: Attempt): Diagnosis 
       `has a certificate that has expired or is not valid yet (${code})`,
       "renew Consul's certificate, or correct this machine's clock",
     ];
+  // Deno reports an expired certificate with one of these codes too.
   if (/CERT|^UNABLE_TO_|^INVALID_(?:CA|PURPOSE)$/.test(code))
     return [
       `has a certificate that is not trusted (${code})`,

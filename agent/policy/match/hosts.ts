@@ -167,3 +167,9 @@ export function bareHost(authority: string): string {
   const host = colon < 0 ? lower : lower.slice(0, colon);
   return host.endsWith(".") ? host.slice(0, -1) : host;
 }
+
+/**
+ * True if an endpoint's address is a host name from a discovery source. Only such a name is absolute,
+ * like the target of a CNAME: the compiler removes the trailing dot from the names in resources.
+ */
+export const isDiscoveredName = (address: string): boolean => address.endsWith(".");

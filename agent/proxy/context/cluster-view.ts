@@ -1,7 +1,6 @@
 // Builds the view of a snapshot's cluster for one local identity: the address and dial settings of
 // each endpoint.
 
-import { isDiscoveredName } from "../../api/operator/discovered.ts";
 import { isVirtual } from "../../base/net/ip-text.ts";
 import type { MeshTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
 import {
@@ -13,7 +12,7 @@ import {
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import { ownRoute } from "../../policy/lookup/own-route.ts";
 import type { InboundAt, Tables } from "../../policy/lookup/tables.ts";
-import { isNameBelow } from "../../policy/match/hosts.ts";
+import { isDiscoveredName, isNameBelow } from "../../policy/match/hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { groupsFor } from "../../resilience/localities.ts";
 import { endpointsAt, type ResolvedHosts } from "../connection/resolved-hosts.ts";

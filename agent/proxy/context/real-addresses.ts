@@ -1,9 +1,9 @@
 // Finds the addresses that a name would have without the mesh, for traffic that its service does
 // not handle (Service.undeclaredPorts).
 
-import { isDiscoveredName } from "../../api/operator/discovered.ts";
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import type { Tables } from "../../policy/lookup/tables.ts";
+import { isDiscoveredName } from "../../policy/match/hosts.ts";
 import type { Service, Snapshot } from "../../policy/snapshot.ts";
 import { keyHash } from "../../resilience/consistent-hash.ts";
 import type { ResolvedHosts } from "../connection/resolved-hosts.ts";

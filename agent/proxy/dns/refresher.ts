@@ -6,11 +6,11 @@
 //   unknown --want--> resolving --result, failure--> waiting --due--> resolving
 //                                                       `--due, and unused--> unknown
 
-import { isDiscoveredName } from "../../api/operator/discovered.ts";
 import { Backoff } from "../../base/backoff.ts";
 import type { Random, Timer, Timers } from "../../base/clock.ts";
 import { isIpv6Text, isLoopback } from "../../base/net/ip-text.ts";
 import { canonicalAddress } from "../../policy/match/address-block.ts";
+import { isDiscoveredName } from "../../policy/match/hosts.ts";
 import type { ResolutionEvent } from "../../policy/resolved-hosts.ts";
 import type { AddressType } from "../../protocol/dns-lookup.ts";
 import type { LookupOutcome } from "./lookup.ts";

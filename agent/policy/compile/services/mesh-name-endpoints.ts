@@ -1,8 +1,7 @@
 // Resolves a ServiceEntry's endpoints that are names of other services. No DNS resolver knows such a
 // name, so the endpoint stands for the endpoints of that service, with their mTLS identities.
 
-import { isDiscoveredName } from "../../../api/operator/discovered.ts";
-import { HostResolver, isMeshHost, wireName } from "../../match/hosts.ts";
+import { HostResolver, isDiscoveredName, isMeshHost, wireName } from "../../match/hosts.ts";
 import { isPublicTopLevel } from "../../match/public-top-level.ts";
 import type { ProblemList } from "../inputs/rule.ts";
 import type { EndpointSource, ServiceSource } from "./services.ts";

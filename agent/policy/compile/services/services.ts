@@ -2,7 +2,6 @@
 // ServiceEntries.
 
 import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
-import { isDiscoveredName } from "../../../api/operator/discovered.ts";
 import { isOneAddress, isUnixSocket } from "../../../api/schema/policy-values.ts";
 import { isUdpPort } from "../../../api/schema/port-protocol.ts";
 import { SYSTEM_NAMESPACE } from "../../../api/schema/spiffe.ts";
@@ -14,7 +13,7 @@ import type {
 import type { Protocol } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
 import { isExportedTo, namespaceOf } from "../../match/exported.ts";
-import { meshHost } from "../../match/hosts.ts";
+import { isDiscoveredName, meshHost } from "../../match/hosts.ts";
 import { labelsMatch } from "../../match/labels.ts";
 import { topologyLabels } from "../../match/locality.ts";
 import type { Service } from "../../snapshot.ts";
