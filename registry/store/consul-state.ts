@@ -361,20 +361,24 @@ export class ConsulState {
       return await this.#deps.consul.transact(operations);
     } catch (cause) {
       if (!(cause instanceof ConsulFailure) || cause.is !== "unreachable") throw cause;
-      for (let i = 0; i < SETTLE_ATTEMPTS; i++) {
-        const entry = await this.#readHead().catch(() => undefined);
-        if (entry === undefined) continue;
-        const found = this.#openHead(entry);
-        if (found.attempt === attempt) return entry.modifyIndex;
-        // A later head may build on this write, and then references its pages.
-        if (found.sequence > this.#loaded.head.sequence + 1) break;
-        if (entry.modifyIndex !== this.#loaded.modifyIndex) return undefined;
-      }
-      throw new StoreUnavailable(
-        `${cause.message}, and whether it stored the change is not known`,
-        "check with `meshctl get all` once Consul answers, then apply again",
-      );
+      return this.#settle(attempt, cause);
     }
+  }
+
+  async #settle(attempt: string, cause: ConsulFailure): Promise<number | undefined> {
+    for (let i = 0; i < SETTLE_ATTEMPTS; i++) {
+      const entry = await this.#readHead().catch(() => undefined);
+      if (entry === undefined) continue;
+      const found = this.#openHead(entry);
+      if (found.attempt === attempt) return entry.modifyIndex;
+      // A later head may build on this write, and then references its pages.
+      if (found.sequence > this.#loaded.head.sequence + 1) break;
+      if (entry.modifyIndex !== this.#loaded.modifyIndex) return undefined;
+    }
+    throw new StoreUnavailable(
+      `${cause.message}, and whether it stored the change is not known`,
+      "check with `meshctl get all` once Consul answers, then apply again",
+    );
   }
 
   /** Reloads the state from Consul. True: it was newer than the cached one. */
