@@ -150,7 +150,6 @@ export class TestConsul {
   }
 
   async stop(): Promise<void> {
-    this.unpause();
     await this.#end("SIGKILL");
     rmSync(this.#directory, { recursive: true, force: true });
   }
