@@ -6,7 +6,8 @@ import { randomBytes } from "node:crypto";
 import type { Log } from "../../agent/base/log.ts";
 import { ok, type Result } from "../../agent/base/result.ts";
 import { Serial } from "../../agent/base/serial.ts";
-import { type ConsulClient, ConsulFailure, type Entry } from "../consul/client.ts";
+import { ConsulFailure } from "../../agent/io/consul/failure.ts";
+import type { ConsulClient, Entry } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
 import {
   type AuditAppend,
@@ -360,17 +361,24 @@ export class ConsulState {
       return await this.#deps.consul.transact(operations);
     } catch (cause) {
       if (!(cause instanceof ConsulFailure) || cause.is !== "unreachable") throw cause;
-      for (let i = 0; i < SETTLE_ATTEMPTS; i++) {
-        const entry = await this.#readHead().catch(() => undefined);
-        if (entry === undefined) continue;
-        if (this.#openHead(entry).attempt === attempt) return entry.modifyIndex;
-        if (entry.modifyIndex !== this.#loaded.modifyIndex) return undefined;
-      }
-      throw new StoreUnavailable(
-        `${cause.message}, and whether it stored the change is not known`,
-        "check with `meshctl get all` once Consul answers, then apply again",
-      );
+      return this.#settle(attempt, cause);
     }
+  }
+
+  async #settle(attempt: string, cause: ConsulFailure): Promise<number | undefined> {
+    for (let i = 0; i < SETTLE_ATTEMPTS; i++) {
+      const entry = await this.#readHead().catch(() => undefined);
+      if (entry === undefined) continue;
+      const found = this.#openHead(entry);
+      if (found.attempt === attempt) return entry.modifyIndex;
+      // A later head may build on this write, and then references its pages.
+      if (found.sequence > this.#loaded.head.sequence + 1) break;
+      if (entry.modifyIndex !== this.#loaded.modifyIndex) return undefined;
+    }
+    throw new StoreUnavailable(
+      `${cause.message}, and whether it stored the change is not known`,
+      "check with `meshctl get all` once Consul answers, then apply again",
+    );
   }
 
   /** Reloads the state from Consul. True: it was newer than the cached one. */

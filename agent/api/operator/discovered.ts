@@ -44,6 +44,8 @@ export interface DiscoveredPort {
 export interface DiscoveredEndpoint {
   /** An IP address that other hosts can dial. */
   readonly address: string;
+  /** `address` is a host name with a trailing dot instead, which agents resolve. */
+  readonly isHostName?: true;
   readonly port: number;
   readonly weight: number;
   readonly labels: Labels;

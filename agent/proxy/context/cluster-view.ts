@@ -12,7 +12,7 @@ import {
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import { ownRoute } from "../../policy/lookup/own-route.ts";
 import type { InboundAt, Tables } from "../../policy/lookup/tables.ts";
-import { isNameBelow } from "../../policy/match/hosts.ts";
+import { isDiscoveredName, isNameBelow } from "../../policy/match/hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { groupsFor } from "../../resilience/localities.ts";
 import { endpointsAt, type ResolvedHosts } from "../connection/resolved-hosts.ts";
@@ -245,7 +245,7 @@ export function undeclaredPortView(
   hostNames: ResolvedHosts,
   undeclared: UndeclaredPort,
 ): ClusterView {
-  const { tables, snapshot } = mesh;
+  const { tables } = mesh;
   const { address: vip, port, isFromHost, isUdp } = undeclared;
   const view = passThroughView(undeclared);
   const by = { identity, plain: {}, connectTimeoutMs: view.limits.connectTimeoutMs };
@@ -254,7 +254,7 @@ export function undeclaredPortView(
     const plain = { ...unknownEndpointAt({ address, port }), ...(isUdp ? { isUdp } : {}) };
     if (mesh.ownPortAt(plain, isUdp) !== undefined) return withLocalPolicy(mesh, plain) ?? [];
     if (mesh.isOwnAddress(address)) return isFromHost ? plain : [];
-    return { ...(snapshot.endpoints[meshEndpointAt(mesh, plain) ?? -1] ?? plain), address };
+    return withRemotePolicy(mesh, plain);
   });
   const renew = (): ClusterView => undeclaredPortView(mesh, identity, hostNames, undeclared);
   return {
@@ -265,6 +265,12 @@ export function undeclaredPortView(
     groups: endpoints.map((_, at) => ({ priority: at, weight: 1, positions: [at] })),
     lookups: names.length === 0 ? undefined : { names, renew },
   };
+}
+
+/** Returns the endpoint of the workload at the same address and port, or else `plain` itself. */
+function withRemotePolicy(mesh: Mesh, plain: Endpoint): Endpoint {
+  const declared = mesh.snapshot.endpoints[meshEndpointAt(mesh, plain) ?? -1];
+  return declared === undefined ? plain : { ...declared, address: plain.address };
 }
 
 /** Returns the index of a workload's endpoint with the same address, port and transport. */
@@ -327,7 +333,8 @@ function withLocalPolicy(mesh: Mesh, endpoint: Endpoint | undefined): Endpoint |
 /**
  * Returns the endpoints at a host name's addresses. Those on this host are subject to its policies.
  * Two of them are left out: a name that the client chose, which could bypass the host's firewall,
- * and a port of a gateway, which would forward to itself.
+ * and a port of a gateway, which would forward to itself. A discovered name's addresses count as if
+ * the source had listed them, so a workload's port gets mTLS.
  */
 function lookedUp(
   mesh: Mesh,
@@ -336,7 +343,8 @@ function lookedUp(
   hostNames: ResolvedHosts,
 ): Endpoint[] {
   return endpointsAt(endpoint, hostNames.find(endpoint.address)).flatMap((found) => {
-    if (!mesh.isOwnAddress(found.address)) return found;
+    if (!mesh.isOwnAddress(found.address))
+      return isDiscoveredName(endpoint.address) ? withRemotePolicy(mesh, found) : found;
     if (cluster.goesByName === true || isGatewayPort(mesh.snapshot, found)) return [];
     return withLocalPolicy(mesh, { ...found, lookup: undefined }) ?? [];
   });

@@ -13,7 +13,7 @@ import type {
 import type { Protocol } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
 import { isExportedTo, namespaceOf } from "../../match/exported.ts";
-import { meshHost } from "../../match/hosts.ts";
+import { isDiscoveredName, meshHost } from "../../match/hosts.ts";
 import { labelsMatch } from "../../match/labels.ts";
 import { topologyLabels } from "../../match/locality.ts";
 import type { Service } from "../../snapshot.ts";
@@ -170,9 +170,12 @@ function sourceOf(
       const isFree = entry !== undefined && isWithoutAddress(service.host, entry);
       return isFree && read.protocol === "tcp" && !read.isTls ? { ...read, takesAll: true } : read;
     }),
-    endpoints: [...listed, ...own],
+    endpoints: [...listed.map(withDiscoveredLookup), ...own],
   };
 }
+
+const withDiscoveredLookup = (endpoint: CatalogEndpoint): EndpointSource =>
+  isDiscoveredName(endpoint.address) ? { ...endpoint, lookup: "all" } : endpoint;
 
 /** A ServiceEntry's host may be a real DNS name, and a discovered service has one in its source. */
 function undeclaredPortsOf(
