@@ -54,6 +54,13 @@ describe("fetching keys", () => {
     expect(await reason(firewall)).toBe("");
   });
 
+  test("treats a key's null members as absent", async () => {
+    const key = { kty: "RSA", n: "AQAB", e: "AQAB" };
+    const text = JSON.stringify({ keys: [{ ...key, kid: null, alg: null, use: null, crv: null }] });
+    const found = await fetchFrom(await serve((_, to) => void to.end(text)));
+    expect(found).toEqual({ ok: true, value: [key] });
+  });
+
   test("reports timeouts, error statuses, invalid or oversized bodies, secret keys and redirect loops", async () => {
     expect(await reason(() => {}, 100)).toContain("no answer within 100 ms");
     expect(await reason((_, to) => void to.writeHead(503).end())).toContain("status 503");

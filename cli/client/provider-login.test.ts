@@ -166,6 +166,38 @@ test("an ID token with a wrong signature, audience, issuer, nonce or expiry is r
   expect(statuses).toEqual([200, 502, 502, 502, 502, 502, 502, 502]);
 });
 
+test.each([[null], [""], [0], [["openid"]]])(
+  "a login ignores the value %j in fields that it does not need",
+  async (value) => {
+    issuer.overrides = {
+      "/token": { refresh_token: value, scope: value, expires_in: value },
+      "/device/auth": { expires_in: value, interval: value },
+    };
+    const results = [await logIn("ann", "--oidc"), await logIn("ann", "--paste")];
+    issuer.overrides = {};
+    expect(results[0]?.err).toContain("confirm the code");
+    for (const { out, err } of results) expect(err + out).toEndWith("roles: write:shop");
+  },
+);
+
+test("a null counts as absent in discovery, keys and claims, and the ID token stays required", async () => {
+  const { kty, n, e, kid = "" } = issuer.key;
+  issuer.overrides = {
+    "/.well-known/openid-configuration": { id_token_signing_alg_values_supported: null },
+    "/jwks": { keys: [{ kty, n, e, kid, alg: null, use: null, key_ops: null, x5c: null }] },
+  };
+  issuer.forge = (token) =>
+    new SignJWT({ ...decodeJwt<object>(token), groups: null, email_verified: null })
+      .setProtectedHeader({ alg: "RS256", kid })
+      .sign(issuer.key);
+  const withNulls = await finish(await startLogin("ann"));
+  issuer.forge = undefined;
+  issuer.overrides = { "/token": { id_token: null } };
+  const withoutToken = await finish(await startLogin("ann"));
+  issuer.overrides = {};
+  expect([withNulls.status, withoutToken.status]).toEqual([200, 502]);
+});
+
 test("binding changes apply to an open session, and revoke and logout end it", async () => {
   await as("admin", "oidc", "unbind", "group:shop-team");
   expect((await as("ann", "whoami")).err).toContain("you no longer have a role binding");

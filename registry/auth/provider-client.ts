@@ -5,6 +5,7 @@
 import * as oidc from "openid-client";
 import type { ProviderRequest } from "../../agent/api/operator/oidc.ts";
 import { isMapping } from "../../agent/api/schema/document.ts";
+import { parseExternalJson } from "../../agent/base/format/external-json.ts";
 import { claimAt, type OidcUser, userFromClaims } from "./oidc-user.ts";
 import { isSafeUrl, providerFetch } from "./provider-fetch.ts";
 
@@ -129,8 +130,10 @@ export class ProviderClient {
    * fails, the user has fewer subjects.
    */
   async #verifiedLoginOf(tokens: Tokens): Promise<VerifiedLogin> {
-    const claims = tokens.claims();
-    if (claims === undefined) throw new Error("the provider sent no ID token");
+    const verified = tokens.claims();
+    if (verified === undefined) throw new Error("the provider sent no ID token");
+    // A null claim must not hide the value from UserInfo.
+    const claims = parseExternalJson(JSON.stringify(verified)) as oidc.IDToken;
     const { groupsClaim } = this.#settings;
     const isWhole = claimAt(claims, groupsClaim) !== undefined && "email_verified" in claims;
     const info = isWhole

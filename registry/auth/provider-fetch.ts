@@ -3,6 +3,7 @@
 import { messageOf } from "../../agent/base/errors.ts";
 import { openResponse, readBody, targetOf } from "../../agent/io/http-client.ts";
 import { readSystemCas } from "../../agent/pki/fetch-keys.ts";
+import { normalizedBody } from "./provider-response.ts";
 
 const RESPONSE_BYTES_MAX = 1_048_576;
 /** For a request without a signal. openid-client passes one with its own timeout. */
@@ -50,7 +51,10 @@ async function fetchPublic(target: URL, options: FetchOptions): Promise<Response
   const ca = await readSystemCas();
   const init = { ...options, redirect: "manual", ...(ca === undefined ? {} : { tls: { ca } }) };
   const { body, status, headers } = await fetch(target, init as RequestInit);
-  return new Response(body && (await readBody(body, RESPONSE_BYTES_MAX)), { status, headers });
+  return new Response(body && normalizedBody(await readBody(body, RESPONSE_BYTES_MAX)), {
+    status,
+    headers,
+  });
 }
 
 /** Uses node:https, which accepts a custom CA on every runtime. */
@@ -67,7 +71,7 @@ async function fetchPrivate(target: URL, options: FetchOptions, ca: string): Pro
     name,
     String(value),
   ]);
-  return new Response(await readBody(response, RESPONSE_BYTES_MAX), {
+  return new Response(normalizedBody(await readBody(response, RESPONSE_BYTES_MAX)), {
     status: response.statusCode ?? 502,
     headers,
   });

@@ -8,6 +8,7 @@ import { gunzip } from "node:zlib";
 import { unpackTar } from "modern-tar";
 import * as z from "zod";
 import type { ImageReference } from "../../agent/api/extensions/module-source.ts";
+import { parseExternalJson } from "../../agent/base/format/external-json.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
 import { MODULE_BYTES_MAX } from "../../agent/plugin/sandbox/module.ts";
 import { bodyOf, download, type Transport } from "./download.ts";
@@ -31,7 +32,7 @@ const descriptors = z
     z.object({
       mediaType: z.string().max(255),
       digest: z.string().regex(/^sha256:[a-f0-9]{64}$/),
-      platform: z.object({ architecture: z.string() }).optional(),
+      platform: z.object({ architecture: z.string().optional() }).optional(),
     }),
   )
   .default([]);
@@ -130,13 +131,13 @@ async function authorize(
   const response = await download(url, JSON_BYTES_MAX, transport, login);
   if (response.status === 401 || response.status === 403) throw denied(url);
   const grant = parseJson(bodyOf(response, url), tokenSchema, "the token service's response");
-  return { authorization: `Bearer ${grant.token ?? grant.access_token}` };
+  return { authorization: `Bearer ${grant.token || grant.access_token}` };
 }
 
 /** The error quotes nothing, because the text may hold credentials. */
 export function parseJson<T>(bytes: Buffer, schema: z.ZodType<T>, name: string): T {
   try {
-    return schema.parse(JSON.parse(bytes.toString()));
+    return schema.parse(parseExternalJson(bytes.toString()));
   } catch {
     throw new Error(`${name} is malformed`);
   }

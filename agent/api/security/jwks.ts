@@ -1,5 +1,7 @@
 // Parses and validates JSON Web Key Sets (RFC 7517), and selects the keys that may verify a JWT. No
 // schema is loaded here.
+
+import { parseExternalJson } from "../../base/format/external-json.ts";
 import { isMapping } from "../schema/document.ts";
 
 /**
@@ -45,7 +47,7 @@ export function parseKeySet(text: string): readonly PublicKey[] | undefined {
 
 function parseJson(text: string): unknown {
   try {
-    return JSON.parse(text);
+    return parseExternalJson(text);
   } catch {
     return undefined;
   }

@@ -57,6 +57,7 @@ class FakeRuntime {
       const container = this.containers.get(target.split("/")[2] ?? "");
       await container?.after;
       if (container === undefined) socket.end("HTTP/1.0 404 Not Found\r\n\r\n{}");
+      else if (container.name === "bare") sendJson(socket, { State: null, NetworkSettings: null });
       else
         sendJson(socket, {
           Name: `/${container.name}`,
@@ -109,6 +110,7 @@ test("containers are reported when they start, and removed when they end", async
   docker.containers.set("1", { name: "jobs", address: "172.17.0.2" });
   docker.containers.set("2", { name: "no\u001bname", address: "fd00::2" });
   docker.containers.set("3", { name: "hostnet", address: "" });
+  docker.containers.set("0", { name: "bare", address: "" });
   await docker.start();
   const watcher = await watch(docker, new FakeRuntime("absent"));
   const [jobs, nameless] = [

@@ -4,6 +4,7 @@
 // with its connection and needs no further parsing.
 import { existsSync, readFileSync } from "node:fs";
 import { connect, type Socket } from "node:net";
+import { parseExternalJson } from "../../base/format/external-json.ts";
 import { isCgroupPath } from "../../base/net/cgroup-path.ts";
 import { type ContainersLine, isContainerName } from "../../base/net/containers-line.ts";
 import { ipFamily } from "../../base/net/ip-text.ts";
@@ -167,7 +168,7 @@ class Runtime {
   /** Skips the lines of the response head, which are not JSON. */
   #onEventLine(line: string): void {
     if (!line.startsWith("{")) return;
-    const { Type, Action = "", Actor } = JSON.parse(line) as RuntimeEvent;
+    const { Type, Action = "", Actor } = parseExternalJson(line) as RuntimeEvent;
     const id = Type === "network" ? Actor?.Attributes?.["container"] : Actor?.ID;
     if (id === undefined || (Type !== "network" && Type !== "container")) return;
     if (ENDS.has(Action)) {
@@ -209,7 +210,7 @@ interface InspectedContainer {
   readonly Name?: string;
   readonly State?: { readonly Pid?: number };
   readonly NetworkSettings?: InspectedAddresses & {
-    readonly Networks?: Readonly<Record<string, InspectedAddresses | null>> | null;
+    readonly Networks?: Readonly<Record<string, InspectedAddresses>>;
   };
 }
 
@@ -222,7 +223,10 @@ function containerOf({
 }: InspectedContainer = {}): Container {
   const name = Name.replace(/^\//, "");
   const networks = [NetworkSettings, ...Object.values(NetworkSettings.Networks ?? {})];
-  const texts = networks.flatMap((one) => [one?.IPAddress ?? "", one?.GlobalIPv6Address ?? ""]);
+  const texts = networks.flatMap(({ IPAddress = "", GlobalIPv6Address = "" }) => [
+    IPAddress,
+    GlobalIPv6Address,
+  ]);
   const addresses = [...new Set(texts)].filter((address) => ipFamily(address) !== 0);
   return {
     name: isContainerName(name) ? name : "",
@@ -274,7 +278,7 @@ function getJson(path: string, target: string): Promise<unknown> {
       const isOk = /^HTTP\/1\.[01] 200 /.test(text);
       try {
         if (!isOk) throw new Error(`${path} answered ${text.slice(0, 200)}`);
-        resolve(JSON.parse(text.slice(text.indexOf("\r\n\r\n"))));
+        resolve(parseExternalJson(text.slice(text.indexOf("\r\n\r\n"))));
       } catch (error) {
         reject(error);
       }

@@ -3,6 +3,7 @@
 import { readFile, stat } from "node:fs/promises";
 import * as z from "zod";
 import { messageOf } from "../../../agent/base/errors.ts";
+import { parseExternalJson } from "../../../agent/base/format/external-json.ts";
 import { httpRequest, targetOf } from "../../../agent/io/http-client.ts";
 import { readSystemCas } from "../../../agent/pki/fetch-keys.ts";
 import type { VaultConfig } from "./vault-config.ts";
@@ -15,7 +16,7 @@ const errorsShape = z.object({ errors: z.array(z.string()) });
 const lookupShape = z.object({ data: z.object({ renewable: z.boolean().default(false) }) });
 const renewalShape = z.object({ auth: z.object({ lease_duration: z.number() }) });
 const loginShape = z.object({
-  auth: z.object({ client_token: z.string().regex(CREDENTIAL), accessor: z.string() }),
+  auth: z.object({ client_token: z.string().regex(CREDENTIAL), accessor: z.string().default("") }),
 });
 
 /** Vault has responded, and a retry is useless until an operator changes something. */
@@ -69,7 +70,10 @@ export class VaultClient {
         );
       });
       const { status } = response;
-      const json: unknown = await new Response(response.body).json().catch(() => undefined);
+      const json = await new Response(response.body)
+        .text()
+        .then(parseExternalJson)
+        .catch(() => undefined);
       const parsed = shape.safeParse(json);
       if (status < 300 && parsed.success) return parsed.data;
       const reason = (errorsShape.safeParse(json).data?.errors.join("; ") || "unexpected response")

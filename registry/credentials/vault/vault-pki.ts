@@ -13,7 +13,7 @@ import { VaultRejection, type VaultRequest } from "./vault-client.ts";
 import type { VaultConfig } from "./vault-config.ts";
 
 const chainShape = z.object({
-  data: z.object({ certificate: z.string(), ca_chain: z.array(z.string()) }),
+  data: z.object({ certificate: z.string(), ca_chain: z.array(z.string()).default([]) }),
 });
 const capabilitiesShape = z.object({ data: z.object({ capabilities: z.array(z.string()) }) });
 

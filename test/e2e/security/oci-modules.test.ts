@@ -32,7 +32,8 @@ const issuer = Bun.serve({
   async fetch({ url, headers }) {
     const name = new URL(url).searchParams.get("scope")?.split(":")[1] ?? "";
     const mayPull = name === "public" || headers.get("authorization") === `Basic ${btoa("ann:pw")}`;
-    return Response.json({ token: await tokenFor(name, mayPull ? ["pull"] : []) });
+    const token = await tokenFor(name, mayPull ? ["pull"] : []);
+    return Response.json({ token, access_token: null });
   },
 });
 let registry: ChildProcess;
@@ -84,7 +85,7 @@ async function pushImage(
   const config = await push(repository, `${OCI}.config.v1+json`, "{}");
   return pushManifest(repository, tag, type, {
     config,
-    layers: [await push(repository, layerType, layer)],
+    layers: [{ ...(await push(repository, layerType, layer)), platform: null }],
   });
 }
 const archive = (...names: string[]) =>

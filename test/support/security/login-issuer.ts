@@ -19,6 +19,8 @@ export interface LoginIssuer {
   readonly key: JWK;
   /** If set, the token endpoint sends its result instead of each ID token. */
   forge: ((idToken: string) => Promise<string>) | undefined;
+  /** Fields that are added to the JSON responses, by the request's path. */
+  overrides: { readonly [path: string]: object };
   stop(): Promise<void>;
 }
 
@@ -50,6 +52,7 @@ export async function startLoginIssuer(
     },
     key,
     forge: undefined,
+    overrides: {},
     stop: () =>
       new Promise((resolve) => {
         server.close(() => resolve());
@@ -60,6 +63,8 @@ export async function startLoginIssuer(
     await next();
     const body = context.body as { id_token?: string } | undefined;
     if (issuer.forge && body?.id_token) body.id_token = await issuer.forge(body.id_token);
+    const fields = issuer.overrides[context.path];
+    if (fields !== undefined) context.body = { ...body, ...fields };
   });
   const server =
     pem === undefined

@@ -1,0 +1,32 @@
+// Normalizes an OpenID provider's JSON before openid-client validates it. The library rejects a
+// response for any malformed field, also one that a login never reads, such as `refresh_token`.
+import { isMapping, type Mapping } from "../../agent/api/schema/document.ts";
+import { parseExternalJson } from "../../agent/base/format/external-json.ts";
+
+/**
+ * Omits null members, empty strings at the top level, and the unused fields of a token response.
+ * Returns any body but a JSON object unchanged. The ID token is signed, and is never changed.
+ */
+export function normalizedBody(body: Buffer): Buffer {
+  try {
+    const json = parseExternalJson(body.toString());
+    return isMapping(json) ? Buffer.from(JSON.stringify(usedFields(json))) : body;
+  } catch {
+    return body; // such as UserInfo in a JWT
+  }
+}
+
+function usedFields(json: Mapping): Mapping {
+  const fields = Object.fromEntries(Object.entries(json).filter(([, value]) => value !== ""));
+  const { access_token, token_type, id_token, device_code, interval } = fields;
+  // RFC 6749 5.1.
+  if (access_token !== undefined && token_type !== undefined)
+    return { access_token, token_type, id_token };
+  if (device_code === undefined) return fields;
+  // RFC 8628 3.2. The library requires `expires_in`, but the login's handle has its own expiry.
+  return {
+    ...fields,
+    expires_in: 0,
+    interval: Number(interval) > 0 ? Number(interval) : undefined,
+  };
+}
