@@ -14,6 +14,7 @@
 import { mkdirSync, readFileSync, rmSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { installCommand } from "./agent/io/distribution.ts";
 
 const { values } = parseArgs({
   options: {
@@ -91,7 +92,7 @@ async function buildPackages(directory: string): Promise<void> {
   ] as const)
     if (Bun.which(program) === null)
       throw new Error(
-        `building the packages needs ${program}; as root, run: apt-get install ${where}`,
+        `building the packages needs ${program}; as root, run: ${installCommand([where])}`,
       );
   const { ARCHITECTURES, makePackages, writeChecksums } = await import(
     "./systemd/packages/packages.ts"

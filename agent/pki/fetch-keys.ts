@@ -12,6 +12,7 @@ import {
 } from "../api/security/jwks.ts";
 import { messageOf } from "../base/errors.ts";
 import { err, ok, type Result } from "../base/result.ts";
+import { HOST_CA_BUNDLES } from "../io/distribution.ts";
 import { openResponse, readBody, targetOf } from "../io/http-client.ts";
 
 export interface KeyServerAddress {
@@ -114,18 +115,9 @@ async function get(
   });
 }
 
-/**
- * The CA bundle paths of Debian, Red Hat and Alpine. The runtime's built-in list lacks company CAs.
- */
-const CA_BUNDLES = [
-  "/etc/ssl/certs/ca-certificates.crt",
-  "/etc/pki/tls/certs/ca-bundle.crt",
-  "/etc/ssl/cert.pem",
-];
-
-/** The host's CA bundle as PEM, or undefined if it has none. */
+/** The host's CA bundle as PEM, or undefined if it has none. The runtime's own list lacks company CAs. */
 export async function readSystemCas(): Promise<string | undefined> {
-  for (const path of [process.env["SSL_CERT_FILE"] ?? "", ...CA_BUNDLES]) {
+  for (const path of [process.env["SSL_CERT_FILE"] ?? "", ...HOST_CA_BUNDLES]) {
     const text = await readFile(path, "utf8").catch(() => "");
     if (text.includes("BEGIN CERTIFICATE")) return text;
   }

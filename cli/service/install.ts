@@ -3,6 +3,7 @@
 import { chmodSync, existsSync, mkdirSync, realpathSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { copyAtomicSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import { installCommand } from "../../agent/io/distribution.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { selinuxMode } from "../host/selinux.ts";
 import { isPackaged, isPackagedFile } from "./packaged.ts";
@@ -60,7 +61,7 @@ export function refuseInstall(): CommandFailure | undefined {
   if (has("nft") || (has("iptables") && has("ipset"))) return undefined;
   return new CommandFailure(
     "the redirect needs nft, or iptables and ipset, and this host has neither",
-    "Debian: apt-get install nftables",
+    installCommand(["nftables"]),
   );
 }
 

@@ -197,7 +197,9 @@ const PACKAGE_OF: Readonly<Record<string, string>> = {
 
 function run(cwd: string, program: string, ...args: readonly string[]): string {
   if (Bun.which(program) === null)
-    throw new Error(`${program} is missing: apt-get install ${PACKAGE_OF[program] ?? program}`);
+    throw new Error(
+      `${program} is missing: install it (on Debian, the package ${PACKAGE_OF[program] ?? program})`,
+    );
   const env = { ...process.env, LC_ALL: "C" };
   const { success, stdout, stderr } = Bun.spawnSync([program, ...args], { cwd, env });
   if (!success) throw new Error(`${program} failed: ${stderr.toString().trim()}`);

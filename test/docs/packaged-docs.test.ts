@@ -5,6 +5,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { gunzipSync } from "node:zlib";
+import { installCommand } from "../../agent/io/distribution.ts";
 import { allCommands } from "../../cli/help/help.ts";
 import { meshctlHelp } from "../../cli/run.ts";
 import { documentation } from "../../systemd/packages/packages.ts";
@@ -56,6 +57,6 @@ test("npm run packages without rpmbuild prints the command that installs it, and
   rmSync(path, { recursive: true });
   expect({ exitCode, stderr: stderr.toString() }).toEqual({
     exitCode: 1,
-    stderr: "error: building the packages needs rpmbuild; as root, run: apt-get install rpm\n",
+    stderr: `error: building the packages needs rpmbuild; as root, run: ${installCommand(["rpm"])}\n`,
   });
 });

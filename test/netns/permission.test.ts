@@ -1,6 +1,7 @@
 // Tests the privileges needed to change the redirect. The agent's user can do it with its
 // capabilities, and no user can without them. Each error names the missing requirement.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { installCommand } from "../../agent/io/distribution.ts";
 import { hostRunner, type Runner } from "../../agent/os/process/exec.ts";
 import {
   applyRedirect,
@@ -80,8 +81,8 @@ describe.skipIf(!canRun("redirect permissions"))("redirect permissions", () => {
     expect(await chooseBackend(lab.runner)).toEqual({ ok: true, value: "nft" }); // the backend in use is kept
     await removeRedirect(lab.runner);
     const neither = await chooseBackend(without("iptables-save", "nft"));
-    expect(neither.ok ? "" : neither.error).toContain("apt-get install iptables ipset");
+    expect(neither.ok ? "" : neither.error).toContain(installCommand(["iptables", "ipset"]));
     const noIp = await applyRedirect(planned(BACKENDS[0]), without("ip"));
-    expect(noIp.ok ? "" : noIp.error).toContain("apt-get install iproute2");
+    expect(noIp.ok ? "" : noIp.error).toContain(installCommand(["iproute2"]));
   });
 });

@@ -1,6 +1,7 @@
 // Turns a failed firewall command into a one-sentence message for the operator, with the next step.
 
 import { err, type Result } from "../../base/result.ts";
+import { installCommand } from "../../io/distribution.ts";
 import type { ExecResult } from "./exec.ts";
 
 const PACKAGE: { readonly [program: string]: string } = {
@@ -29,7 +30,7 @@ export const execError = (argv: readonly string[], result: ExecResult): ExecErro
 export function describeFailure(argv: readonly string[], result: ExecResult): string {
   const program = argv[0] ?? "";
   if (result.code === NOT_FOUND_EXIT_CODE) {
-    return `the redirect needs the program ${program}, which is not here: install it (Debian: apt-get install ${PACKAGE[program] ?? "iptables"})`;
+    return `the redirect needs the program ${program}, which is not here: ${installCommand([PACKAGE[program] ?? "iptables"])}`;
   }
   const output = (result.stderr.trim() || result.stdout.trim())
     .replace(/\s*\n\s*/g, "; ")

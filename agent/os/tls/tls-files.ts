@@ -6,20 +6,13 @@ import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import type { TlsOrigination } from "../../base/net/net.ts";
 import { type Credential, caCredentialOf, type TlsSettings } from "../../base/net/tls-settings.ts";
+import { HOST_CA_BUNDLES } from "../../io/distribution.ts";
 import type { Loop } from "../loop/loop.ts";
 import { CertificateChoice, orderedChain } from "./certificate-choice.ts";
 import { readCredentialFile, versionOf } from "./credential-files.ts";
 import { contextFlaw } from "./tls-runtime.ts";
 import type { Trust } from "./trust/trust-watcher.ts";
 
-/** The CA bundle paths of common distributions. The first that exists is used. */
-const HOST_CA_BUNDLES = [
-  "/etc/ssl/certs/ca-certificates.crt",
-  "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-  "/etc/pki/tls/certs/ca-bundle.crt",
-  "/etc/ssl/ca-bundle.pem",
-  "/etc/ssl/cert.pem",
-];
 /** Cache lifetime. The files are checked again on the next use. */
 const KNOWN_FOR_MS = 1_000;
 const CONTEXTS_MAX = 1_024;

@@ -1,6 +1,7 @@
 // Applies, compares and removes the redirect on this host, always as a whole. The desired state
 // comes from agent/redirect/plan/plan.ts.
 import { err, ok, type Result } from "../../base/result.ts";
+import { installCommand } from "../../io/distribution.ts";
 import { enableSourcePreservation } from "../../os/host/fwmark-accept.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { type ExecError, execError, withMessage } from "../../os/process/exec-error.ts";
@@ -36,7 +37,7 @@ export async function chooseBackend(
   if (iptables.code !== "not_installed") return err(iptables.message);
   if (nft.code !== "not_installed") return err(nft.message);
   return err(
-    "the redirect needs iptables and ipset, or nft, and this host has neither: install them (Debian: apt-get install iptables ipset)",
+    `the redirect needs iptables and ipset, or nft, and this host has neither: ${installCommand(["iptables", "ipset"])}`,
   );
 }
 

@@ -1,6 +1,7 @@
 // Checks the clock skew between this host and the config server. Certificates are backdated by five
 // minutes (BACKDATE_MS of agent/pki) and last a day.
 
+import { installCommand } from "../../../agent/io/distribution.ts";
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
 
@@ -75,7 +76,7 @@ function daemon({ processes }: Facts): readonly Finding[] {
         warning(
           "daemon",
           "no time synchronization service is running",
-          "apt-get install systemd-timesyncd # or chrony",
+          `${installCommand(["chrony"])} && systemctl start chronyd`,
         ),
       ]
     : [ok("daemon", `${found.name} synchronizes the clock`)];

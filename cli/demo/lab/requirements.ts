@@ -2,6 +2,7 @@
 
 import { accessSync, constants, lstatSync } from "node:fs";
 import { delimiter, join } from "node:path";
+import { installCommand } from "../../../agent/io/distribution.ts";
 import { RUN_DIRECTORY } from "../parts/layout.ts";
 import { MISSING_PRIVILEGES } from "../parts/privileges.ts";
 import { run } from "./shell.ts";
@@ -23,10 +24,8 @@ export async function missingRequirements(): Promise<string[]> {
   if (MISSING_PRIVILEGES !== undefined) return [`Network namespaces need ${MISSING_PRIVILEGES}.`];
   const lacking = TOOLS.filter(({ name }) => pathOf(name) === undefined);
   if (lacking.length > 0) {
-    const packages = [...new Set(lacking.map(({ from }) => from))].join(" ");
-    return [
-      `The demo needs ${lacking.map(({ name }) => name).join(", ")}: apt-get install -y ${packages}.`,
-    ];
+    const install = installCommand(lacking.map(({ from }) => from));
+    return [`The demo needs ${lacking.map(({ name }) => name).join(", ")}: ${install}.`];
   }
   const probe = await run(["unshare", "--net", "--mount", "--uts", "true"]);
   if (probe.code === 0) return [];
@@ -43,7 +42,7 @@ export function missingRootlessRequirements(needsConsul: boolean): string[] {
   if (owner !== undefined && owner !== process.getuid?.())
     missing.push(`${RUN_DIRECTORY} belongs to another user: set TMPDIR to another directory.`);
   if (pathOf("setpriv") === undefined)
-    missing.push("The demo needs setpriv: apt-get install -y util-linux.");
+    missing.push(`The demo needs setpriv: ${installCommand(["util-linux"])}.`);
   // Without a network namespace the demo could write to the machine's own Consul.
   if (needsConsul)
     missing.push(
