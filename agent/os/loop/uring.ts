@@ -5,6 +5,7 @@
 import { assert } from "../../base/assert.ts";
 import { mapShared, openLibrary } from "../sys/ffi.ts";
 import { MSG_DONTWAIT } from "../sys/libc.ts";
+import { SYSCALLS } from "../sys/syscalls.ts";
 
 /** Maximum entries per submit(). */
 export const RING_ENTRIES = 128;
@@ -14,8 +15,7 @@ export const RING_ENTRIES = 128;
  */
 export const NOT_RUN = -4096;
 
-const SYS_SETUP = 425;
-const SYS_ENTER = 426;
+const { io_uring_setup: SYS_SETUP, io_uring_enter: SYS_ENTER } = SYSCALLS;
 /** A failing entry does not stop the others. */
 const SETUP_SUBMIT_ALL = 1 << 7;
 const SETUP_SINGLE_ISSUER = 1 << 12;

@@ -3,8 +3,8 @@
 // Files are read through libc, because loading node:fs would add 3 ms to every start of an agent.
 import { mapArena, openLibrary } from "../sys/ffi.ts";
 import { F_SETFD } from "../sys/libc.ts";
+import { createMemfd } from "../sys/syscalls.ts";
 
-const MFD_CLOEXEC = 1;
 const STDIN = 0;
 const ARGUMENTS = "/proc/self/cmdline";
 const DESCRIPTORS = "/proc/self/fd";
@@ -34,13 +34,12 @@ export function restartWith(
   ];
   const memory = inMemory([text, name, path, ...command]);
   keepDescriptors();
-  const { memfd_create, pwrite, dup2, execv } = openLibrary("libc.so.6", {
-    memfd_create: "i32 word u32",
+  const { pwrite, dup2, execv } = openLibrary("libc.so.6", {
     pwrite: "word i32 word word word",
     dup2: "i32 i32 i32",
     execv: "i32 word word",
   });
-  const fd = memfd_create(memory.textAt(1), MFD_CLOEXEC);
+  const fd = createMemfd(memory.textAt(1));
   if (fd < 0) return;
   const size = Buffer.byteLength(input.text);
   if (Number(pwrite(fd, memory.textAt(0), size, 0)) !== size) return; // pwrite leaves the file offset at 0 for the reader

@@ -9,10 +9,9 @@
 // file mappings). If the kernel is older or rejects it, pages simply come back 64 KiB at a time.
 import { closeSync, openSync, readFileSync, readlinkSync, readSync } from "node:fs";
 import { type Arena, type Call, mapArena, openLibrary } from "./ffi.ts";
+import { SYSCALLS } from "./syscalls.ts";
 
 const MADV_DONTNEED = 4;
-const PAGE_BYTES = 4096;
-const SYS_USERFAULTFD = process.arch === "x64" ? 323 : 282;
 /**
  * O_CLOEXEC, O_NONBLOCK, UFFD_USER_MODE_ONLY. The last excludes kernel-mode faults, so no privilege
  * is needed.
@@ -58,7 +57,7 @@ export class FilePages {
     syscall: "word word word",
     ioctl: "i32 i32 word at",
   });
-  readonly #arena: Arena = mapArena(PAGE_BYTES);
+  readonly #arena: Arena = mapArena(pageBytes());
   /**
    * The userfaultfd, open for the life of the process. Undefined if the kernel lacks the needed
    * features.
@@ -109,14 +108,21 @@ export class FilePages {
 /** Resident file-backed memory of this process, from a counter that the kernel maintains anyway. */
 export function filePagesKib(): number {
   const [, , shared = "0"] = readFileSync("/proc/self/statm", "latin1").split(" ");
-  return (Number(shared) * PAGE_BYTES) / 1024;
+  return (Number(shared) * pageBytes()) / 1024;
+}
+
+let knownPageBytes: number | undefined;
+/** Kernels for arm64 have pages of 4, 16 or 64 KiB. */
+function pageBytes(): number {
+  knownPageBytes ??= openLibrary("libc.so.6", { getpagesize: "i32" }).getpagesize();
+  return knownPageBytes;
 }
 
 function openFaults(
   { syscall, ioctl }: { readonly syscall: Call; readonly ioctl: Call },
   { base, words }: Arena,
 ): number | undefined {
-  const fd = Number(syscall(SYS_USERFAULTFD, UFFD_FLAGS));
+  const fd = Number(syscall(SYSCALLS.userfaultfd, UFFD_FLAGS));
   if (fd < 0) return undefined;
   words.fill(0, 0, 6);
   setWord(words, 0, UFFD_API);
@@ -162,8 +168,8 @@ function ownCode(mappings: readonly Mapping[]): (Range & { residentKib: number }
   const section = sectionOf(EXECUTABLE, OWN_CODE);
   if (section === undefined) return undefined;
   const file = readlinkSync(EXECUTABLE);
-  const from = Math.ceil(section.offset / PAGE_BYTES) * PAGE_BYTES;
-  const to = Math.floor((section.offset + section.bytes) / PAGE_BYTES) * PAGE_BYTES;
+  const from = Math.ceil(section.offset / pageBytes()) * pageBytes();
+  const to = Math.floor((section.offset + section.bytes) / pageBytes()) * pageBytes();
   const holder = mappings.find(
     (one) => one.file === file && one.offset <= from && to <= one.offset + one.bytes,
   );
@@ -175,8 +181,8 @@ function ownCode(mappings: readonly Mapping[]): (Range & { residentKib: number }
 
 /** Resident KiB of the range, or undefined if any page differs from the file. */
 function cleanKib({ at, bytes }: Range): number | undefined {
-  const pages = bytes / PAGE_BYTES;
-  const entries = readPart("/proc/self/pagemap", (at / PAGE_BYTES) * 8, pages * 8);
+  const pages = bytes / pageBytes();
+  const entries = readPart("/proc/self/pagemap", (at / pageBytes()) * 8, pages * 8);
   if (entries === undefined) return undefined;
   let present = 0;
   for (let page = 0; page < pages; page++) {
@@ -186,7 +192,7 @@ function cleanKib({ at, bytes }: Range): number | undefined {
     if ((flags & PM_OF_FILE) === 0) return undefined;
     present++;
   }
-  return (present * PAGE_BYTES) / 1024;
+  return (present * pageBytes()) / 1024;
 }
 
 /** Finds the offset and size of a section in a little-endian ELF64 file. */

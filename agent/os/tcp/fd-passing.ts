@@ -28,6 +28,7 @@ import {
   SOCK_FLAGS,
   SOL_SOCKET,
 } from "../sys/libc.ts";
+import { createMemfd } from "../sys/syscalls.ts";
 import { endListener } from "./listening-socket.ts";
 
 /** Name of a batch in the service manager's descriptor store. */
@@ -42,7 +43,6 @@ const SOCK_SEQPACKET = 5;
 const MSG_PEEK = 2;
 const MSG_CTRUNC = 8;
 const MSG_CMSG_CLOEXEC = 0x4000_0000;
-const MFD_CLOEXEC = 1;
 // Layout of the scratch memory: msghdr, iovec, the one-byte message, control data.
 const IOVEC_AT = 64;
 const BYTE_AT = 80;
@@ -202,7 +202,7 @@ export class FdPassing {
 
   #fileOf(pieces: readonly Uint8Array[]): number | undefined {
     this.#scratch.arena.bytes.set(Buffer.from(`${STORED_RELAYS_NAME}\0`), this.#scratch.at);
-    const file = moreLibc().memfd_create(this.#address(0), MFD_CLOEXEC);
+    const file = createMemfd(this.#address(0));
     if (file < 0) return undefined;
     try {
       for (const piece of pieces)

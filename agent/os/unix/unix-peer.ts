@@ -7,13 +7,13 @@ import { readlinkSync } from "node:fs";
 import { err, ok, type Result } from "../../base/result.ts";
 import { errnoReader, mapArena, openLibrary } from "../sys/ffi.ts";
 import { EAGAIN, errnoName, MSG_DONTWAIT, openLibc, SOL_SOCKET } from "../sys/libc.ts";
+import { SYSCALLS } from "../sys/syscalls.ts";
 
 const SO_PASSCRED = 16;
 const SO_PEERCRED = 17;
 const SCM_CREDENTIALS = 2;
 const SIOCGSKNS = 0x894c;
 const FIONREAD = 0x541b;
-const SYS_PIDFD_OPEN = 434;
 const POLLIN = 1;
 /** Offsets in the arena, after a struct msghdr. */
 const [IOVEC_AT, CONTROL_AT, DATA_AT] = [64, 128, 256];
@@ -58,7 +58,7 @@ export class UnixPeer {
     // An accepted Unix socket belongs to the network namespace of its client.
     const namespaceFd = kernel.ioctl(fd, SIOCGSKNS, 0);
     if (namespaceFd < 0) return err(`SIOCGSKNS, which needs CAP_NET_ADMIN: ${errnoName(errno())}`);
-    const pidFd = kernel.syscall(SYS_PIDFD_OPEN, credentials[0] ?? 0, 0);
+    const pidFd = kernel.syscall(SYSCALLS.pidfd_open, credentials[0] ?? 0, 0);
     if (pidFd >= 0) return ok(new UnixPeer(fd, credentials, pidFd, namespaceFd));
     const reason = `pidfd_open, which needs Linux 5.3 and a running client: ${errnoName(errno())}`;
     kernel.close(namespaceFd);
