@@ -1,5 +1,7 @@
 // One client's connection to the Workload API. The client is attested anew for each call, and for
 // each refresh of its streams.
+
+import { bytesOf } from "../base/bytes.ts";
 import type { Result } from "../base/result.ts";
 import type { UnixStream } from "../os/unix/unix-stream.ts";
 import { GrpcCall, type GrpcFailure, type GrpcService } from "../protocol/grpc-server.ts";
@@ -53,7 +55,7 @@ export class ApiConnection implements GrpcService {
       },
     };
     // The client must acknowledge these settings, which proves its pid.
-    this.#http2 = new ServerConnection(deps.http2, events, stream, [
+    this.#http2 = new UnixServerConnection(deps.http2, events, stream, [
       [SETTING.maxConcurrentStreams, CALLS_MAX],
     ]);
   }
@@ -126,6 +128,27 @@ export class ApiConnection implements GrpcService {
       this.stream.abort();
     }
   }
+}
+
+const AUTHORITY = bytesOf(":authority");
+
+/**
+ * Ignores `:authority`, because a Unix socket has none. gRPC libraries send `localhost`, or the
+ * socket's path with or without percent-encoding. The API neither reads nor forwards the value.
+ */
+class UnixServerConnection extends ServerConnection {
+  protected override serveStream(id: number, isLast: boolean): void {
+    const { fields } = this.deps;
+    for (let i = 0; i < fields.count; i++) {
+      if (!fields.isNamed(i, AUTHORITY)) continue;
+      fields.remove(i);
+      break;
+    }
+    super.serveStream(id, isLast);
+  }
+
+  /** Caches nothing, because the cache reads HPACK's insertions from the unchanged field list. */
+  override cacheHead(): undefined {}
 }
 
 const RECONNECT: GrpcFailure = {

@@ -1,7 +1,7 @@
-// Tests the Workload API and the bundle endpoint with go-spiffe, against real agents.
+// Tests the Workload API and the bundle endpoint with SPIFFE libraries, against real agents.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
-import { chownSync, mkdirSync, readFileSync, rmSync } from "node:fs";
+import { chownSync, cpSync, mkdirSync, readFileSync, rmSync } from "node:fs";
 import { connect } from "node:net";
 import { dirname } from "node:path";
 import { serverIdentity } from "../../../agent/api/schema/spiffe.ts";
@@ -91,6 +91,48 @@ describe.skipIf(!can)("go-spiffe", () => {
   test("verifies both kinds of SVID with the bundle endpoint", async () => {
     const url = `https://${ADDRESS.c}:15010/spiffe/bundle`;
     expect(await call("endpoint", url, serverIdentity("mesh.local"))).toBe(`${CLIENT} ${CLIENT}`);
+  });
+});
+
+describe.skipIf(!can)("other SPIFFE libraries", () => {
+  test.each([
+    ["java", ["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".:*", "Client"]],
+    ["python", ["/usr/bin/python3", "-S", "client.py"]],
+  ])("the one for %s passes all five calls", async (language, words) => {
+    const clients = execFileSync("bash", [".ci/spiffe-clients"], { encoding: "utf8" }).trim();
+    const directory = `${dirname(program)}/${language}`;
+    cpSync(`${clients}/${language}`, directory, { recursive: true, preserveTimestamps: true });
+    const env = ["env", "-C", directory, `SPIFFE_ENDPOINT_SOCKET=unix://${socket}`];
+    const ran = await mesh.hosts.run("a", [...env, ...words], { uid: UID.client }, 300_000);
+    expect(ran.stdout, ran.stderr).toBe(`${CLIENT}\n`.repeat(3));
+  });
+
+  test("may send any authority to the API, but not to the data path", async () => {
+    const curl = (authority: string, ...args: string[]) =>
+      runAs(UID.client, [
+        "curl",
+        "-si",
+        "--http2-prior-knowledge",
+        `-Hhost: ${authority}`,
+        ...args,
+      ]);
+    const grpc = [
+      "--unix-socket",
+      socket,
+      "-XPOST",
+      "-Hcontent-type: application/grpc",
+      "http://a/",
+    ];
+    for (const authority of [
+      socket,
+      encodeURIComponent(socket),
+      `unix://${socket}`,
+      "[::]:50051",
+      "/run/my app/é#1",
+    ])
+      expect(await curl(authority, ...grpc)).toContain("lacks the metadata");
+    expect(await curl("web", "http://web/")).toStartWith("HTTP/2 200");
+    expect(await curl(socket, "http://web/")).toStartWith("HTTP/2 400");
   });
 });
 

@@ -55,6 +55,11 @@ export class FieldList {
     this.end = valueEnd;
   }
 
+  /** Removes a field from a complete list. Its bytes stay in the buffer. */
+  remove(index: number): void {
+    this.at.copyWithin(4 * index, 4 * (index + 1), 4 * this.count--);
+  }
+
   nameStart(index: number): number {
     return this.at[4 * index] as number;
   }
