@@ -29,3 +29,27 @@ test("the collection has the version and the licence of the product", () => {
   expect(parse(read("ansible/galaxy.yml")).version).toBe(JSON.parse(read("package.json")).version);
   expect(read("ansible/LICENSE")).toBe(read("LICENSE"));
 });
+
+type Task = { readonly [keyword: string]: unknown };
+const flatten = (tasks: unknown = []): Task[] =>
+  (tasks as Task[]).flatMap((task) =>
+    "block" in task ? ["block", "rescue", "always"].flatMap((key) => flatten(task[key])) : [task],
+  );
+const TASKS = [...new Bun.Glob("ansible/roles/*/{tasks,handlers}/*.yml").scanSync()].flatMap(
+  (path) => flatten(parse(read(path))),
+);
+
+test("only the tasks for a .deb or an .rpm name a package manager", () => {
+  const named = TASKS.filter((task) => /\b(apt|dpkg|dnf|yum)(\b|_)/.test(JSON.stringify(task)));
+  expect(named.map((task) => task["name"])).toEqual(["Install the .deb", "Install the .rpm"]);
+});
+
+test("a task that runs meshctl by name sets the PATH, because Red Hat's sudo omits /usr/local/bin", () => {
+  const byName = TASKS.filter((task) =>
+    /[ '"]meshctl\b/.test(
+      JSON.stringify([task["ansible.builtin.command"], task["ansible.builtin.shell"]]),
+    ),
+  );
+  expect(byName.length).toBeGreaterThan(0);
+  expect(byName.filter((task) => !("PATH" in Object(task["environment"])))).toEqual([]);
+});

@@ -8,4 +8,8 @@ galaxy_info:
     - name: Debian
       versions:
         - bookworm
+    - name: EL
+      versions:
+        - "8"
+        - "9"
 dependencies: []

@@ -27,10 +27,9 @@
   register: mesh_agent_nft
 
 - name: Install nftables
-  ansible.builtin.apt:
+  ansible.builtin.package:
     name: nftables
     state: present
-    install_recommends: false
   when: not mesh_agent_nft.stat.exists and not mesh_agent_is_packaged
 
 - name: Require a package for held upgrades
@@ -206,6 +205,7 @@
             + (['--address', mesh_agent_address] if mesh_agent_address else [])
           }}
       environment:
+        PATH: "{{ mesh_agent_path }}"
         IRONMESH_CONFIG: "{{ mesh_agent_contexts }}"
       delegate_to: "{{ mesh_agent_server }}"
       register: mesh_agent_token
@@ -218,6 +218,8 @@
         cmd: setpriv --reuid ironmesh --regid ironmesh --clear-groups meshctl join - --no-service
         stdin: "{{ (mesh_agent_token.stdout | from_json).token }}"
         creates: /var/lib/ironmesh/agent/host.json
+      environment:
+        PATH: "{{ mesh_agent_path }}"
       register: mesh_agent_join
       # Ansible would log the module's arguments, including stdin, to the host's journal.
       no_log: true
@@ -236,6 +238,7 @@
         + mesh_agent_service_accounts
       }}
   environment:
+    PATH: "{{ mesh_agent_path }}"
     IRONMESH_CONFIG: "{{ mesh_agent_contexts }}"
   delegate_to: "{{ mesh_agent_server }}"
   register: mesh_agent_grant
@@ -273,6 +276,8 @@
 - name: Wait until the agent is ready
   ansible.builtin.command:
     cmd: meshctl status --agent -o json
+  environment:
+    PATH: "{{ mesh_agent_path }}"
   register: mesh_agent_status
   until: mesh_agent_status.rc == 0 and mesh_agent_status.stdout is search('"version"') and (mesh_agent_status.stdout | from_json).redirect.isApplied
   retries: "{{ mesh_agent_ready_seconds }}"

@@ -14,4 +14,6 @@
   ansible.builtin.command:
     cmd: meshctl leave --purge
     removes: "{{ '/var/lib/ironmesh/agent/host.json' if mesh_agent_package.stat.exists else '/etc/systemd/system/ironmesh-agent.service' }}"
+  environment:
+    PATH: "{{ mesh_agent_path }}"
   when: mesh_agent_installed.stat.exists or mesh_agent_package.stat.exists

@@ -5,6 +5,12 @@
     fail_msg: Each of mesh_server_backup_recipients must be a public key from `meshctl server backup-key`.
     quiet: true
 
+# Red Hat has no /var/backups. The next task would give a missing parent to the server's user.
+- name: Create the parent of the backup directory
+  ansible.builtin.command:
+    argv: [install, -d, -m, "0755", "{{ mesh_server_backup_dir | dirname }}"]
+    creates: "{{ mesh_server_backup_dir | dirname }}"
+
 - name: Create the backup directory
   ansible.builtin.file:
     path: "{{ mesh_server_backup_dir }}"
