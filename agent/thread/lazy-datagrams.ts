@@ -2,13 +2,11 @@
 // port, or at the first datagram to an undeclared port. Until then only the listeners exist.
 
 import { Lazy } from "../base/lazy.ts";
-import type { Log } from "../base/log.ts";
 import type { SessionRekey } from "../base/net/datagrams.ts";
 import type { Stream } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import type { NamedDescriptor } from "../os/process/sd-notify.ts";
-import { exportsKeys } from "../os/sys/runtime.ts";
 import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import type { WorkloadListener } from "../os/thread-listeners.ts";
 import { UdpListeners } from "../os/udp/udp-listeners.ts";
@@ -23,9 +21,7 @@ export class LazyDatagrams {
   readonly #fail: (error: unknown) => void;
   readonly #udp: Lazy<ThreadDatagrams>;
   readonly #listeners: UdpListeners;
-  readonly #log: Log;
   #isClosed = false;
-  #hasWarned = false;
 
   constructor(
     loop: Loop,
@@ -49,7 +45,6 @@ export class LazyDatagrams {
       bug: plane.deps.bug,
     });
     this.#store = store;
-    this.#log = deps.log;
     this.#config = config;
     this.#plane = plane;
     this.#fail = fail;
@@ -67,20 +62,8 @@ export class LazyDatagrams {
       this.#store.retireRest("datagrams");
       onApplied();
     };
-    if (isDeclared || udpGateways.length > 0) {
-      void this.#udp.load();
-      if (!exportsKeys()) this.#warn();
-    }
+    if (isDeclared || udpGateways.length > 0) void this.#udp.load();
     this.#udp.afterLoad(update, this.#fail);
-  }
-
-  #warn(): void {
-    if (!this.#hasWarned && this.#config.index === 0)
-      this.#log.warn(
-        "mesh UDP encryption is unsupported under Deno: only datagrams to services outside the mesh are sent, others are dropped (cannot_seal)",
-        { hint: "run the Bun build on hosts that serve a UDP port or call one of the mesh" },
-      );
-    this.#hasWarned = true;
   }
 
   acceptMesh(stream: Stream): void {

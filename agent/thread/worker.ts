@@ -29,7 +29,6 @@ import { hasUnaccepted, ownerOf } from "../os/netlink/socket-owner.ts";
 import { OsNetwork } from "../os/network.ts";
 import { threadResources } from "../os/sys/ffi.ts";
 import { collectShortLived, collectWhenWorthIt, collectWhileBusy } from "../os/sys/memory.ts";
-import { exportsKeys } from "../os/sys/runtime.ts";
 import { ownThreadId } from "../os/sys/thread-time.ts";
 import { webSocketKeys } from "../os/sys/websocket-keys.ts";
 import { storedTcpListeners, storedToAdopt, threadOf } from "../os/tcp/listener-names.ts";
@@ -74,10 +73,7 @@ const send = (message: FromThread): void => self.postMessage(message);
 
 function startThread(config: ThreadConfig): (message: ToThread) => void {
   const loop = new Loop({ usesUring: config.usesUring });
-  const alpns = exportsKeys()
-    ? MESH_ALPNS
-    : MESH_ALPNS.filter((one) => one !== MESH_ALPN_DATAGRAMS);
-  const meshTls = new MeshTls(loop, alpns, config.resumesSessions ? undefined : 0);
+  const meshTls = new MeshTls(loop, MESH_ALPNS, config.resumesSessions ? undefined : 0);
   meshTls.blackHoles.onConfirmed = (address) => send({ type: "black_hole", address });
   const metrics = new SeriesTable(SERIES_TABLE_DEFAULTS, (series) =>
     send({ type: "series", series }),

@@ -115,8 +115,8 @@ export interface SessionRekey {
   readonly port: number;
   readonly identity: string;
   readonly serverName: string;
-  /** The keying material from the new handshake's exporter. */
-  readonly exported: Uint8Array;
+  /** Derived from the secrets on the new connection. Never log or store it. */
+  readonly keyMaterial: Uint8Array;
   /** The end of the dialler's certificate chain in that handshake, in wall time. */
   readonly notAfterMs: number | undefined;
 }
@@ -131,6 +131,15 @@ export interface Aead {
    * fails; the range then holds garbage.
    */
   open(nonce: Uint8Array, aad: Uint8Array, bytes: Uint8Array, start: number, end: number): boolean;
+}
+
+export interface DatagramCrypto {
+  /** From a cryptographically secure generator. */
+  randomBytes(length: number): Uint8Array;
+  /** HKDF-SHA-256 without a salt (RFC 5869). Returns `length` bytes. */
+  hkdf(input: Uint8Array, info: string, length: number): Uint8Array;
+  /** AES-128-GCM under a key of 16 bytes. */
+  aead(key: Uint8Array): Aead;
 }
 
 export interface DatagramNetwork {
@@ -148,18 +157,7 @@ export interface DatagramNetwork {
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
   ): DatagramSocket | string;
-  /**
-   * False if the runtime's TLS cannot export keys. Datagrams can then neither be encrypted nor
-   * exchanged with other mesh hosts.
-   */
-  readonly canSeal: boolean;
-  /**
-   * Exports keying material from a mesh stream's TLS 1.3 session (RFC 8446 7.5). Only the two ends
-   * can derive these bytes.
-   */
-  exportKey(stream: Stream, label: string, bytes: number): Uint8Array;
-  /** AES-128-GCM under a key of 16 bytes. */
-  aead(key: Uint8Array): Aead;
+  readonly crypto: DatagramCrypto;
   replySender(from: OriginalDestination, to: OriginalDestination): ReplySender;
   /** Tells the local program at `client` that `port` is closed, by ICMP. It gets ECONNREFUSED. */
   refuse(port: OriginalDestination, client: OriginalDestination): void;

@@ -15,11 +15,6 @@ export const RUNTIME_ITERATIONS = isBun ? 1 : 3;
 export const PROMISE_POLL_MS = isBun ? Number.POSITIVE_INFINITY : 1;
 
 /**
- * Whether TLS sockets export keying material (RFC 8446 7.5), which encrypts datagrams between
- * hosts. Deno's do not, as of 2.9.6.
- */
-export const exportsKeys = (): boolean => isBun;
-/**
  * Handshake steps per iteration of the runtime's loop. Bun runs five
  * (`MAX_LOW_PRIO_SOCKETS_PER_LOOP_ITERATION`); the fifth is left for a client that responds out of
  * order. Under Deno, clients are queued once they have sent data

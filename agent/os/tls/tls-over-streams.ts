@@ -1,6 +1,6 @@
 // The TLS runtime for Deno: node:tls over our own TCP sockets. Deno's TLS sockets have no
 // descriptors, and it cannot listen on an existing socket. This provides the Bun interface that
-// mesh-tls.ts expects (tls-runtime.ts), except session resumption and exported keys.
+// mesh-tls.ts expects (tls-runtime.ts), except session resumption.
 //
 // The verification result is node:tls's `authorized`. For accepted connections only a tls.Server
 // reports it, without identifying the connection. Each handshake therefore has its own server while
@@ -444,9 +444,6 @@ class StreamSocket implements RawSocket {
   getServername(): string {
     const name = this.#tls?.servername as unknown;
     return typeof name === "string" ? name : this.#requestedName;
-  }
-  exportKeyingMaterial(): Uint8Array {
-    throw new Error("this runtime cannot export TLS keying material");
   }
   getPeerX509Certificate(): PeerCertificate | undefined {
     return this.#tls && certificateOf(this.#tls);

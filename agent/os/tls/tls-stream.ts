@@ -65,7 +65,6 @@ export interface RawSocket {
   shutdown(): void;
   terminate(): void;
   getServername?(): string | undefined;
-  exportKeyingMaterial(bytes: number, label: string): Uint8Array;
   getPeerX509Certificate(): PeerCertificate | undefined;
   /** Returns the whole chain. The argument is the opposite of node:tls's `detailed`. */
   getPeerCertificate(isAbbreviated: false): ChainCertificate | undefined;
@@ -144,11 +143,6 @@ export class TlsStream implements Stream {
     this.handler = handler;
   }
 
-  /** Exports keying material (RFC 8446 7.5). Throws unless the stream is open. */
-  exportKey(label: string, bytes: number): Uint8Array {
-    if (this.#socket === undefined || !this.isOpen) throw new Error("no session to export from");
-    return Uint8Array.from(this.#socket.exportKeyingMaterial(bytes, label));
-  }
   get tls(): TlsFacts | undefined {
     const socket = this.#socket;
     if (socket === undefined || !this.isOpen || this.mesh !== undefined) return undefined;

@@ -1,6 +1,5 @@
 // Implements DatagramNetwork (agent/base/net/datagrams.ts) on real sockets.
 import type {
-  Aead,
   AppCall,
   DatagramEvents,
   DatagramNetwork,
@@ -9,18 +8,17 @@ import type {
 } from "../../base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "../../base/net/net.ts";
 import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
-import { AesGcm } from "../sys/aes-gcm.ts";
-import { exportsKeys } from "../sys/runtime.ts";
 import type { AppDials } from "../tcp/transparent-dial.ts";
 import { TlsStream } from "../tls/tls-stream.ts";
 import { DatagramBatch } from "./datagram-batch.ts";
+import { DATAGRAM_CRYPTO } from "./datagram-crypto.ts";
 import { RawSockets } from "./raw-sender.ts";
 import { callApp } from "./udp-apps.ts";
 import { UdpSocket } from "./udp-socket.ts";
 
 export class OsDatagrams implements DatagramNetwork {
   readonly scratch: Scratch;
-  readonly canSeal = exportsKeys();
+  readonly crypto = DATAGRAM_CRYPTO;
   readonly #loop: Loop;
   readonly #batch: DatagramBatch;
   readonly #replies: RawSockets;
@@ -54,14 +52,6 @@ export class OsDatagrams implements DatagramNetwork {
     // Each end accepts datagrams only from the other address of that connection.
     const from = { address: tls.localAddress, port: ports.from ?? 0 };
     return UdpSocket.open(this.#loop, this.#batch, { to, from, usesGro: true }, events);
-  }
-
-  exportKey(stream: Stream, label: string, bytes: number): Uint8Array {
-    return meshStream(stream).exportKey(label, bytes);
-  }
-
-  aead(key: Uint8Array): Aead {
-    return new AesGcm(key);
   }
 
   replySender(from: OriginalDestination, to: OriginalDestination): ReplySender {

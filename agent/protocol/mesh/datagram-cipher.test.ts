@@ -35,10 +35,10 @@ const aead = (key: Uint8Array): Aead => ({
   },
 });
 
-const EXPORTED = Uint8Array.from({ length: SESSION_KEY_BYTES }, (_, i) => i * 7);
+const MATERIAL = Uint8Array.from({ length: SESSION_KEY_BYTES }, (_, i) => i * 7);
 const pair = () => ({
-  dialler: new SealedDatagrams(sessionKeys(EXPORTED, "dialler", aead)),
-  acceptor: new SealedDatagrams(sessionKeys(EXPORTED, "acceptor", aead)),
+  dialler: new SealedDatagrams(sessionKeys(MATERIAL, "dialler", aead)),
+  acceptor: new SealedDatagrams(sessionKeys(MATERIAL, "acceptor", aead)),
 });
 
 function sealed(by: SealedDatagrams, flow: number, payload: Uint8Array): Uint8Array {
@@ -102,14 +102,14 @@ describe("sealed datagrams", () => {
 
   test("do not open with other keys", () => {
     const { dialler } = pair();
-    const other = EXPORTED.map((byte) => byte ^ 1);
+    const other = MATERIAL.map((byte) => byte ^ 1);
     const acceptor = new SealedDatagrams(sessionKeys(other, "acceptor", aead));
     expect(opened(acceptor, sealed(dialler, 1, new Uint8Array(4)))).toBe("forged");
   });
 
   test("open only in their own key phase, even under the same keys", () => {
-    const dialler = new SealedDatagrams(sessionKeys(EXPORTED, "dialler", aead), 1);
-    const acceptor = new SealedDatagrams(sessionKeys(EXPORTED, "acceptor", aead), 1);
+    const dialler = new SealedDatagrams(sessionKeys(MATERIAL, "dialler", aead), 1);
+    const acceptor = new SealedDatagrams(sessionKeys(MATERIAL, "acceptor", aead), 1);
     const datagram = sealed(dialler, 1, new Uint8Array(4));
     const flipped = datagram.with(0, 0);
     expect([opened(pair().acceptor, datagram), opened(pair().acceptor, flipped)]).toEqual([

@@ -37,21 +37,18 @@ export interface SessionKeys {
   readonly open: { readonly aead: Aead; readonly salt: Uint8Array };
 }
 
-/**
- * Derives the keys from `exported`, which is SESSION_KEY_BYTES from the mesh connection's TLS
- * exporter.
- */
+/** Splits SESSION_KEY_BYTES of key material into a key and a salt for each direction. */
 export function sessionKeys(
-  exported: Uint8Array,
+  keyMaterial: Uint8Array,
   side: "dialler" | "acceptor",
   aead: (key: Uint8Array) => Aead,
 ): SessionKeys {
-  const one = KEY_BYTES + SALT_BYTES;
+  const half = KEY_BYTES + SALT_BYTES;
   const direction = (at: number) => ({
-    aead: aead(exported.slice(at, at + KEY_BYTES)),
-    salt: exported.slice(at + KEY_BYTES, at + one),
+    aead: aead(keyMaterial.slice(at, at + KEY_BYTES)),
+    salt: keyMaterial.slice(at + KEY_BYTES, at + half),
   });
-  const [seal, open] = side === "dialler" ? [0, one] : [one, 0];
+  const [seal, open] = side === "dialler" ? [0, half] : [half, 0];
   return { seal: direction(seal), open: direction(open) };
 }
 

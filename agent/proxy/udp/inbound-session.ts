@@ -19,17 +19,19 @@ import type { Arrival, Inbound } from "../context/arrival.ts";
 import { arrivalOf } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
-import { handshakeOf, KeyPhases } from "./key-phases.ts";
+import { type Handshake, handshakeOf, KeyPhases } from "./key-phases.ts";
 import {
   CONTROL_FLOW,
   GREETING_BYTES,
   HELLO,
+  MessageBuffer,
   READY,
   REFUSAL_BYTES,
   REKEY,
   REKEYED,
   RENEW,
   RETIRE,
+  SECRET_BYTES,
 } from "./session-messages.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
 
@@ -47,7 +49,8 @@ export class InboundSession extends ErrorBoundary {
   readonly #stream: Stream;
   readonly #facts: InboundSessionFacts;
   readonly #limit: Deadline;
-  readonly #greeting: number[] = [];
+  readonly #greeting = new MessageBuffer(GREETING_BYTES);
+  readonly #secret: Uint8Array;
   #inbound: Inbound;
   #socket: DatagramSocket | undefined;
   #keys: KeyPhases | undefined;
@@ -65,7 +68,13 @@ export class InboundSession extends ErrorBoundary {
     this.flows = new FlowTable(udp.bounds.sessionFlowsMax);
     this.#limit = this.context.deadline(() => this.end());
     this.#limit.set(this.context.nowMs() + udp.bounds.dialTimeoutMs);
+    this.#secret = udp.datagrams.crypto.randomBytes(SECRET_BYTES);
     stream.handler = this;
+  }
+
+  /** Sends this end's secret. If that fails, the session ends. */
+  start(): void {
+    if (this.#stream.write(this.#secret, 0, SECRET_BYTES) !== SECRET_BYTES) this.end();
   }
 
   get arrival(): Arrival {
@@ -89,30 +98,33 @@ export class InboundSession extends ErrorBoundary {
 
   protected override opened(): void {}
   protected received(stream: Stream, bytes: Uint8Array, start: number, end: number): void {
-    for (let at = start; at < end; at++) this.#greeting.push(bytes[at] as number);
-    if (this.#socket !== undefined || this.#greeting.length > GREETING_BYTES) this.end();
-    else if (this.#greeting.length === GREETING_BYTES) this.#onGreeting(stream);
+    if (this.#greeting.read(bytes, start, end) < end) this.end();
+    else if (this.#greeting.isComplete) this.#onGreeting(stream);
   }
 
   #onGreeting(stream: Stream): void {
-    const [type, high = 0, low = 0] = this.#greeting;
+    const [type, high = 0, low = 0] = this.#greeting.bytes;
     const port = high * 256 + low;
+    const dialler = this.#greeting.bytes.subarray(-SECRET_BYTES);
+    const handshake = handshakeOf(this.#udp, stream, { dialler, acceptor: this.#secret });
+    // The first keys must not be recoverable after a rekey.
+    for (const secret of [dialler, this.#secret]) secret.fill(0);
     if (type === HELLO && port !== 0) {
-      this.#begin(stream, port);
+      this.#begin(stream, port, handshake);
       return;
     }
     if (type === REKEY && stream.mesh !== undefined) {
       const { identity, serverName } = stream.mesh;
-      const { exported, peerExpiry } = handshakeOf(this.#udp, stream);
+      const { keyMaterial, peerExpiry } = handshake;
       const session = { peerAddress: stream.peerAddress, port, identity, serverName };
-      this.#facts.onRekey({ ...session, exported, notAfterMs: peerExpiry?.notAfterMs });
+      this.#facts.onRekey({ ...session, keyMaterial, notAfterMs: peerExpiry?.notAfterMs });
     }
     this.end();
   }
 
-  #begin(stream: Stream, port: number): void {
+  #begin(stream: Stream, port: number, handshake: Handshake): void {
     const { datagrams, drops } = this.#udp;
-    this.#keys = new KeyPhases(this.#udp, "acceptor", handshakeOf(this.#udp, stream));
+    this.#keys = new KeyPhases(this.#udp, "acceptor", handshake);
     this.#peerPort = port;
     const ports = { from: this.#facts.meshPort, to: port };
     const socket = datagrams.connectAlongside(stream, ports, {
@@ -203,14 +215,14 @@ export class InboundSession extends ErrorBoundary {
   }
 
   /** Takes the keys if they are for this session, whose peer address the caller has compared. */
-  rekey({ port, identity, serverName, exported, notAfterMs }: SessionRekey): boolean {
+  rekey({ port, identity, serverName, keyMaterial, notAfterMs }: SessionRekey): boolean {
     const { mesh } = this.#stream;
     const isOwn =
       port === this.#peerPort && identity === mesh?.identity && serverName === mesh.serverName;
     if (!isOwn || this.#keys === undefined) return false;
     const { clock } = this.#udp.proxy.deps;
     const peerExpiry = notAfterMs === undefined ? undefined : new PeerExpiry(notAfterMs, clock);
-    this.#keys.prepare({ exported, peerExpiry });
+    this.#keys.prepare({ keyMaterial, peerExpiry });
     this.#keys.advance();
     this.#hasRequestedRenewal = false;
     this.#sendMessage(REKEYED);

@@ -12,20 +12,27 @@ import {
   SealedDatagrams,
   sessionKeys,
 } from "../../protocol/mesh/datagram-cipher.ts";
-import { EXPORTER_LABEL } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
-/** The result of one TLS handshake. */
+/** HKDF's `info` (RFC 5869 3.2). */
+const KEY_LABEL = "ironmesh-datagrams-1";
+
+/** The result of one TLS handshake, and of the exchange of secrets inside its connection. */
 export interface Handshake {
-  /** SESSION_KEY_BYTES from its exporter. */
-  readonly exported: Uint8Array;
+  /** SESSION_KEY_BYTES. */
+  readonly keyMaterial: Uint8Array;
   readonly peerExpiry: PeerExpiry | undefined;
 }
 
-export const handshakeOf = ({ datagrams }: UdpContext, stream: Stream): Handshake => ({
-  exported: datagrams.exportKey(stream, EXPORTER_LABEL, SESSION_KEY_BYTES),
-  peerExpiry: stream.peerExpiry,
-});
+/** Derives the keys from both secrets, so that neither end can choose or repeat a key. */
+export function handshakeOf(
+  { datagrams }: UdpContext,
+  { peerExpiry }: Stream,
+  secrets: { readonly dialler: Uint8Array; readonly acceptor: Uint8Array },
+): Handshake {
+  const input = Uint8Array.of(...secrets.dialler, ...secrets.acceptor);
+  return { keyMaterial: datagrams.crypto.hkdf(input, KEY_LABEL, SESSION_KEY_BYTES), peerExpiry };
+}
 
 interface Keys {
   readonly cipher: SealedDatagrams;
@@ -51,8 +58,10 @@ export class KeyPhases {
     });
   }
 
-  #keysOf({ exported, peerExpiry }: Handshake, phase: KeyPhase): Keys {
-    const keys = sessionKeys(exported, this.#side, (key) => this.#udp.datagrams.aead(key));
+  #keysOf({ keyMaterial, peerExpiry }: Handshake, phase: KeyPhase): Keys {
+    const keys = sessionKeys(keyMaterial, this.#side, (key) =>
+      this.#udp.datagrams.crypto.aead(key),
+    );
     return { cipher: new SealedDatagrams(keys, phase), peerExpiry };
   }
 

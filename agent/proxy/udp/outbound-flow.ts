@@ -103,7 +103,6 @@ export class OutboundFlow implements Flow, SessionUser {
     if (this.#target === undefined) this.#miss(bytes, start, end, ipFields);
     else if (this.#target.dialOpaque.is !== "mesh")
       this.#sendPlain(this.#target, bytes, start, end, ipFields);
-    else if (!this.#udp.datagrams.canSeal) this.#drop("cannot_seal");
     else this.#seal(this.#fromProgram(this.#target.dialOpaque), bytes, start, end, ipFields);
   }
 

@@ -19,11 +19,13 @@ import {
   CONTROL_FLOW,
   greeting,
   HELLO,
+  MessageBuffer,
   READY,
   REFUSAL_BYTES,
   REKEYED,
   RENEW,
   RETIRE,
+  SECRET_BYTES,
 } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
@@ -52,6 +54,8 @@ export class OutboundSession extends ErrorBoundary {
   readonly #limit: Deadline;
   readonly #path: PathMonitor;
   readonly #onOver: (code: string) => void;
+  readonly #secret: Uint8Array;
+  readonly #peerSecret = new MessageBuffer(SECRET_BYTES);
   #stream: Stream;
   #isExtended = false;
   #socket: DatagramSocket | undefined;
@@ -65,6 +69,7 @@ export class OutboundSession extends ErrorBoundary {
     this.#target = target;
     this.as = target.as;
     this.#onOver = onOver;
+    this.#secret = udp.datagrams.crypto.randomBytes(SECRET_BYTES);
     this.quietSinceMs = this.context.nowMs();
     this.#limit = this.context.deadline(() => this.#onLimit());
     this.#limit.set(this.quietSinceMs + udp.bounds.dialTimeoutMs);
@@ -195,7 +200,6 @@ export class OutboundSession extends ErrorBoundary {
     this.#stream = stream;
     stream.setUserTimeout?.(this.#udp.bounds.outageMs);
     const { datagrams } = this.#udp;
-    this.#keys = new KeyPhases(this.#udp, "dialler", handshakeOf(this.#udp, stream));
     const ports = { from: undefined, to: this.#target.port };
     const socket = datagrams.connectAlongside(stream, ports, {
       onDatagram: (bytes, start, end, ipFields) =>
@@ -212,12 +216,13 @@ export class OutboundSession extends ErrorBoundary {
       return;
     }
     this.#socket = socket;
-    const hello = greeting(HELLO, socket.localPort);
+    const hello = greeting(HELLO, socket.localPort, this.#secret);
     if (stream.write(hello, 0, hello.length) !== hello.length) this.#end("EPIPE");
   }
 
   protected received(_stream: Stream, bytes: Uint8Array, start: number, end: number): void {
-    for (let at = start; at < end && this.state !== "over"; at++) this.#onMessage(bytes[at]);
+    const first = this.#peerSecret.read(bytes, start, end);
+    for (let at = first; at < end && this.state !== "over"; at++) this.#onMessage(bytes[at]);
   }
 
   #onMessage(message: number | undefined): void {
@@ -231,6 +236,10 @@ export class OutboundSession extends ErrorBoundary {
   }
 
   #becomeReady(): void {
+    const secrets = { dialler: this.#secret, acceptor: this.#peerSecret.bytes };
+    this.#keys = new KeyPhases(this.#udp, "dialler", handshakeOf(this.#udp, this.#stream, secrets));
+    // The first keys must not be recoverable after a rekey.
+    for (const secret of Object.values(secrets)) secret.fill(0);
     this.state = "ready";
     this.#limit.cancel();
     for (const user of [...this.users.values()]) user.ready();

@@ -1,11 +1,11 @@
 // The short mesh connection that gives a datagram session its next keys. Its handshake verifies the
 // current certificates of both ends. The acceptor confirms the keys on the session's own
-// connection, so this one carries only the REKEY message (ADR 109).
+// connection, so this one carries only the acceptor's secret and REKEY (ADR 109).
 import type { MeshTarget, Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { ErrorBoundary } from "../connection/error-boundary.ts";
 import { type Handshake, handshakeOf } from "./key-phases.ts";
-import { greeting, REKEY } from "./session-messages.ts";
+import { greeting, MessageBuffer, REKEY, SECRET_BYTES } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 export interface RekeyEvents {
@@ -22,6 +22,7 @@ export class RekeyConnection extends ErrorBoundary {
   readonly #port: number;
   readonly #events: RekeyEvents;
   readonly #limit: Deadline;
+  readonly #peerSecret = new MessageBuffer(SECRET_BYTES);
   #stream: Stream;
 
   /** `port` is the session's local UDP port. */
@@ -42,15 +43,22 @@ export class RekeyConnection extends ErrorBoundary {
 
   protected override opened(stream: Stream): void {
     this.#stream = stream;
-    this.#events.onHandshake(handshakeOf(this.#udp, stream));
-    const message = greeting(REKEY, this.#port);
+  }
+
+  protected received(stream: Stream, bytes: Uint8Array, start: number, end: number): void {
+    if (this.#peerSecret.read(bytes, start, end) < end) this.#events.onFailure();
+    else if (this.#peerSecret.isComplete) this.#sendRekey(stream);
+  }
+
+  #sendRekey(stream: Stream): void {
+    const dialler = this.#udp.datagrams.crypto.randomBytes(SECRET_BYTES);
+    const acceptor = this.#peerSecret.bytes;
+    this.#events.onHandshake(handshakeOf(this.#udp, stream, { dialler, acceptor }));
+    const message = greeting(REKEY, this.#port, dialler);
     this.isSent = stream.write(message, 0, message.length) === message.length;
     if (!this.isSent) this.#events.onFailure();
   }
 
-  protected received(): void {
-    this.#events.onFailure();
-  }
   protected writable(): void {}
   protected ended(): void {
     this.closed();

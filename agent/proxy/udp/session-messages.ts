@@ -1,10 +1,14 @@
-// The control messages of a datagram session, sent over its mesh connection (ADR 25, ADR 109).
+// The control messages of a datagram session, sent over its mesh connection (ADR 109, ADR 145).
 //
-// The dialler sends one greeting per connection: a type, and its UDP port (2 bytes, big endian).
-//   HELLO    opens a session
-//   REKEY    gives this connection's keys to the existing session with that port
+// The acceptor begins each connection with its secret: SECRET_BYTES random bytes.
 //
-// The acceptor sends single bytes, only on the session's own connection.
+// The dialler sends one greeting per connection: a type, its UDP port (2 bytes, big endian), and
+// its own secret. The connection's keys derive from both secrets.
+//   HELLO    opens a session. It does not wait for the acceptor's secret.
+//   REKEY    gives the keys to the existing session with that port. It waits for the acceptor's
+//            secret, because the acceptor sends with the new keys at once.
+//
+// The acceptor then sends single bytes, only on the session's own connection.
 //   READY    confirms HELLO
 //   REKEYED  confirms REKEY
 //   RENEW    requests a REKEY
@@ -14,15 +18,41 @@
 
 export const HELLO = 1;
 export const REKEY = 2;
-export const GREETING_BYTES = 3;
+export const SECRET_BYTES = 32;
+export const GREETING_BYTES = 3 + SECRET_BYTES;
 
 export const READY = 1;
 export const RETIRE = 2;
 export const RENEW = 3;
 export const REKEYED = 4;
 
-export const greeting = (type: typeof HELLO | typeof REKEY, port: number): Uint8Array =>
-  Uint8Array.of(type, port >> 8, port & 255);
+export const greeting = (
+  type: typeof HELLO | typeof REKEY,
+  port: number,
+  secret: Uint8Array,
+): Uint8Array => Uint8Array.of(type, port >> 8, port & 255, ...secret);
+
+/** Collects a message of a fixed length, which may arrive in pieces. */
+export class MessageBuffer {
+  readonly bytes: Uint8Array;
+  #length = 0;
+
+  constructor(length: number) {
+    this.bytes = new Uint8Array(length);
+  }
+
+  get isComplete(): boolean {
+    return this.#length === this.bytes.length;
+  }
+
+  /** Copies the missing bytes from bytes[start..end). Returns the offset of the first unused byte. */
+  read(bytes: Uint8Array, start: number, end: number): number {
+    const count = Math.min(end - start, this.bytes.length - this.#length);
+    this.bytes.set(bytes.subarray(start, start + count), this.#length);
+    this.#length += count;
+    return start + count;
+  }
+}
 
 /**
  * No flow has this id. The acceptor sends it in a sealed datagram if the app's port is closed. The
@@ -34,5 +64,3 @@ export const REFUSAL_BYTES = 4;
 
 /** Close codes that do not indicate a failure. */
 export const NORMAL_CLOSE_CODES: readonly string[] = ["ended", "closed", "retired"];
-/** Our private exporter label (RFC 5705 4). */
-export const EXPORTER_LABEL = "EXPORTER-ironmesh-datagrams-1";

@@ -76,8 +76,6 @@ export type DropReason =
   | "no_healthy_upstream"
   /** The peer's agent or the app's host is unreachable. */
   | "unreachable"
-  /** It is for a mesh endpoint, and DatagramNetwork.canSeal is false on this host. */
-  | "cannot_seal"
   /** Denied by a policy of the destination workload, or the sender's certificate has ended. */
   | "denied"
   /** Dropped by a RateLimit of the destination workload. */

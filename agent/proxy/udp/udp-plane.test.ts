@@ -106,18 +106,6 @@ describe("a UDP flow", () => {
     expect(mesh.server.records()).toHaveLength(2);
   });
 
-  test("to a mesh endpoint is dropped and counted if encryption is unavailable, without blaming the endpoint", () => {
-    const mesh = new UdpMesh();
-    mesh.atClient.canSeal = false;
-    for (let i = 0; i < 20; i++) mesh.send("secret");
-    mesh.settle();
-    expect([mesh.texts(), mesh.sessions, mesh.dropped("cannot_seal")]).toEqual([[], 0, 20]);
-    mesh.atClient.canSeal = true;
-    mesh.send("sealed");
-    mesh.settle();
-    expect(mesh.texts()).toEqual(["sealed"]);
-  });
-
   test("ends when its destination is no longer declared", () => {
     const mesh = new UdpMesh();
     mesh.send("last");

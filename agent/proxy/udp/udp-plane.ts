@@ -272,7 +272,9 @@ export class UdpPlane {
       onOver: (over) => this.#accepted.delete(peerAddress, over),
     });
     this.#accepted.add(peerAddress, session);
-    if (this.#isHandedOver) session.handOver(); // its handshake began before the hand-over
+    if (this.#isHandedOver)
+      session.handOver(); // its handshake began before the hand-over
+    else session.start();
   }
 
   /** Gives an accepted session its next keys. Returns false if this thread lacks the session. */

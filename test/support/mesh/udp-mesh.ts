@@ -28,6 +28,7 @@ export const DENIED = { deny: [], allow: [{ policy: "default/nobody", rules: [] 
 export class UdpMesh extends MeshFixture {
   readonly cable = new MemoryCable(this.clock);
   readonly atClient = new MemoryDatagrams(this.cable, "10.0.0.1");
+  readonly atServer = new MemoryDatagrams(this.cable, "10.0.0.2");
   readonly caller: UdpPlane;
   called: UdpPlane;
   /** Datagrams that the app received, as `PORT TEXT`. It replies to each with `re TEXT`. */
@@ -48,7 +49,7 @@ export class UdpMesh extends MeshFixture {
     super({ accessLog: "on", config });
     this.#bounds = { ...UDP_BOUNDS, ...bounds };
     this.caller = this.planeOf(this.client, this.atClient);
-    this.called = this.planeOf(this.server, new MemoryDatagrams(this.cable, "10.0.0.2"));
+    this.called = this.planeOf(this.server, this.atServer);
     this.server.network.listenMesh(15_008, {
       accept: (stream) => {
         expect(stream.mesh?.alpn).toBe(ALPN_DATAGRAMS);

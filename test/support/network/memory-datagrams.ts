@@ -1,9 +1,6 @@
 // Implements agent/base/net/datagrams.ts in memory, in virtual time. A test can drop, delay and
-// duplicate datagrams. Encryption is real. The keys derive from a number that both ends of a memory
-// stream share, instead of the TLS exporter.
-import { createHash } from "node:crypto";
+// duplicate datagrams. Encryption is real.
 import type {
-  Aead,
   AppCall,
   CapturedDatagram,
   DatagramEvents,
@@ -12,9 +9,8 @@ import type {
   ReplySender,
 } from "../../../agent/base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "../../../agent/base/net/net.ts";
-import { AesGcm } from "../../../agent/os/sys/aes-gcm.ts";
+import { DATAGRAM_CRYPTO } from "../../../agent/os/udp/datagram-crypto.ts";
 import type { VirtualClock } from "../base/virtual-clock.ts";
-import { MemoryStream } from "./memory-stream.ts";
 
 const POISON = 0xdb;
 const ARENA_BYTES = 2 * 65_536;
@@ -62,7 +58,7 @@ export class MemoryDatagrams implements DatagramNetwork {
   readonly scratch: Scratch = { bytes: new Uint8Array(ARENA_BYTES), start: 0, end: 65_536 };
   /** Replies sent to local programs, as `FROM TEXT`. */
   readonly replies: string[] = [];
-  canSeal = true;
+  crypto = DATAGRAM_CRYPTO;
   readonly #cable: MemoryCable;
   readonly #address: string;
 
@@ -105,20 +101,6 @@ export class MemoryDatagrams implements DatagramNetwork {
       },
       close: () => void cable.sockets.delete(`${peer}>${here}`),
     };
-  }
-
-  exportKey(stream: Stream, label: string, bytes: number): Uint8Array {
-    if (!(stream instanceof MemoryStream)) throw new Error("not a stream of memory");
-    // The client's port, which both ends know.
-    const session = Math.max(stream.fromPort, stream.peerPort);
-    return new Uint8Array(createHash("sha512").update(`${label} ${session}`).digest()).slice(
-      0,
-      bytes,
-    );
-  }
-
-  aead(key: Uint8Array): Aead {
-    return new AesGcm(key);
   }
 
   refuse(): void {}

@@ -147,3 +147,27 @@ test("a session without flows is closed instead of rekeyed", () => {
   mesh.settle(UDP_BOUNDS.lingerMs * 2);
   expect([mesh.called.accepted, mesh.sessions]).toEqual([0, 1]);
 });
+
+test.each(["atClient", "atServer"] as const)(
+  "no key repeats across directions and rekeys, even if the secret %s never changes",
+  (end) => {
+    const mesh = new UdpMesh();
+    const keys = new Set<string>();
+    const real = mesh[end].crypto;
+    mesh[end].crypto = {
+      ...real,
+      randomBytes: (length) => new Uint8Array(length),
+      aead: (key) => {
+        keys.add(key.join());
+        return real.aead(key);
+      },
+    };
+    for (let round = 0; round < 3; round++) {
+      mesh.send("text");
+      mesh.settle();
+      renew(mesh, CLIENT_ID);
+      mesh.settle();
+    }
+    expect([mesh.atClient.replies.length, mesh.sessions, keys.size]).toEqual([3, 4, 8]);
+  },
+);
