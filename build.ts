@@ -3,23 +3,28 @@
 //   bun build.ts [--target linux-arm64]
 //     Builds dist/meshctl, one self-contained executable.
 //   bun build.ts --runtime deno
-//     Bundles the same sources into dist/deno for `deno run`, and compiles dist/meshctl-deno
-//     if Deno's base binary is available. Uses IRONMESH_DENO, or the Deno that .ci/deno fetches.
+//     Builds dist/meshctl-deno, one executable script that runs the same sources under Deno.
+//   bun build.ts --runtime deno --compile
+//     Builds dist/meshctl-denort with `deno compile`, which needs Deno's base binary. Uses
+//     IRONMESH_DENO, or the Deno that .ci/deno fetches.
 //   bun build.ts --packages [--target linux-x64]
 //     Builds .deb and .rpm in dist/packages, for x86-64 and arm64 or only for the target.
 //   bun build.ts --repository DIR --key KEY [--from DIR]
 //     Signs those packages and adds them to a repository for apt and dnf.
 //
 // Workers are separate entry points, because an executable cannot find them otherwise.
-import { mkdirSync, readFileSync, rmSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { DENO_FLAGS, packScript } from "./systemd/packages/deno-script.ts";
 
 const { values } = parseArgs({
   options: {
     target: { type: "string" },
     outfile: { type: "string" },
     runtime: { type: "string", default: "bun" },
+    compile: { type: "boolean", default: false },
     packages: { type: "boolean", default: false },
     repository: { type: "string" },
     key: { type: "string", multiple: true, default: [] },
@@ -32,6 +37,9 @@ const commit =
   // clone.
   Bun.spawnSync(["git", "rev-parse", "--short=8", "HEAD"]).stdout.toString().trim() || "unknown";
 
+const MAIN = "cli/main";
+const WORKERS = ["agent/thread/main", "agent/thread/compiler"];
+
 /** Runs the bundler with the options common to both runtimes, plus `args`. */
 function bundle(...args: readonly string[]): void {
   const command = [
@@ -43,9 +51,7 @@ function bundle(...args: readonly string[]): void {
     `--define=process.env.IRONMESH_VERSION="${version}"`,
     `--define=process.env.IRONMESH_COMMIT="${commit}"`,
     ...args,
-    "cli/main.ts",
-    "agent/thread/main.ts",
-    "agent/thread/compiler.ts",
+    ...[MAIN, ...WORKERS].map((entry) => `${entry}.ts`),
   ];
   const { success } = Bun.spawnSync(command, { stdout: "inherit", stderr: "inherit" });
   if (!success) throw new Error("build failed: see the messages above");
@@ -135,51 +141,48 @@ async function buildRepository(directory: string): Promise<void> {
   console.log(`published ${version} in ${directory}`);
 }
 
-const DENO_BUNDLE = "dist/deno";
-
-/** Sets exit code 1 if only the bundle could be built, and no executable. */
 function buildForDeno(outfile: string): void {
-  if (values.target !== undefined) throw new Error("--runtime deno builds for this machine only");
-  const deno =
-    process.env["IRONMESH_DENO"] ??
-    Bun.spawnSync(["bash", ".ci/deno"], { stderr: "inherit" }).stdout.toString().trim();
-  rmSync(outfile, { force: true });
-  rmSync(DENO_BUNDLE, { recursive: true, force: true });
-  bundle("--target=node", `--outdir=${DENO_BUNDLE}`);
-  console.log(`bundled ${DENO_BUNDLE} ${version} (${commit})`);
+  if (values.target !== undefined)
+    throw new Error(
+      "omit --target: the script for Deno is portable, and --compile is for this machine",
+    );
+  // Outside the checkout, so that `deno compile` does not embed node_modules.
+  const directory = mkdtempSync(join(tmpdir(), "ironmesh-bundle-"));
+  try {
+    bundle("--target=node", `--outdir=${directory}`);
+    rmSync(outfile, { force: true });
+    mkdirSync(dirname(outfile), { recursive: true });
+    if (values.compile) compileWithDeno(directory, outfile);
+    else writeFileSync(outfile, packScript(directory, `${MAIN}.js`), { mode: 0o755 });
+  } finally {
+    rmSync(directory, { recursive: true });
+  }
+  console.log(`built ${outfile} ${version} (${commit})`);
+}
+
+/** Throws and leaves no file, unless the result runs as meshctl. */
+function compileWithDeno(directory: string, outfile: string): void {
+  const deno = Bun.spawnSync(["bash", ".ci/deno"], { stderr: "inherit" }).stdout.toString().trim();
+  const workers = WORKERS.map((entry) => `--include=${directory}/${entry}.js`);
   const compiled = Bun.spawnSync(
-    [
-      deno,
-      "compile",
-      "--allow-all",
-      "--no-check",
-      "--no-config",
-      "--no-remote",
-      `--include=${DENO_BUNDLE}`,
-      `--output=${outfile}`,
-      `${DENO_BUNDLE}/cli/main.js`,
-    ],
-    { stdout: "inherit", stderr: "pipe", env: { ...process.env, NO_COLOR: "1" } },
+    [deno, "compile", ...DENO_FLAGS, ...workers, `--output=${outfile}`, `${directory}/${MAIN}.js`],
+    { stderr: "pipe", env: { ...process.env, NO_COLOR: "1", DENO_NO_PACKAGE_JSON: "1" } },
   );
   const obstacle = compiled.success
     ? whyNotOurs(outfile)
     : whyNotCompiled(compiled.stderr.toString().trim());
-  if (obstacle === undefined) {
-    console.log(`built ${outfile} ${version} (${commit})`);
-    return;
-  }
+  if (obstacle === undefined) return;
   rmSync(outfile, { force: true });
-  console.error(`no ${outfile}: ${obstacle}`);
-  process.exitCode = 1;
+  throw new Error(`no ${outfile}: ${obstacle}`);
 }
 
-const RUN_BUNDLE = `run the bundle: \`deno run --allow-all --no-remote ${DENO_BUNDLE}/cli/main.js\``;
+const USE_SCRIPT = "omit --compile, which builds a script for an installed Deno";
 const NAME_DENORT =
   "name the file of Deno's release denort-x86_64-unknown-linux-gnu.zip (or -aarch64-), of this very version, in DENORT_BIN";
 
 function whyNotCompiled(output: string): string {
   return output.includes("base binary") || output.includes("denort")
-    ? `\`deno compile\` puts the bundle into a base binary, denort, which is not in Deno's npm package and could not be had. Either ${NAME_DENORT}, or ${RUN_BUNDLE}. Deno said:\n${output}`
+    ? `\`deno compile\` puts the bundle into a base binary, denort, which is not in Deno's npm package and could not be had. Either ${NAME_DENORT}, or ${USE_SCRIPT}. Deno said:\n${output}`
     : `\`deno compile\` failed. Deno said:\n${output}`;
 }
 
@@ -192,16 +195,19 @@ function whyNotOurs(outfile: string): string | undefined {
   const output = started.stdout.toString().trim() || started.stderr.toString().trim();
   if (started.success && output === `meshctl ${version} (${commit})`) return undefined;
   const base = process.env["DENORT_BIN"] ?? "what it was compiled into";
-  return `${base} is no base binary of \`deno compile\`: what came out of it answers --version with "${output.split("\n")[0]}". Either ${NAME_DENORT}, or ${RUN_BUNDLE}`;
+  return `${base} is no base binary of \`deno compile\`: what came out of it answers --version with "${output.split("\n")[0]}". Either ${NAME_DENORT}, or ${USE_SCRIPT}`;
 }
 
 async function build(): Promise<void> {
   if (values.packages && values.repository !== undefined)
     throw new Error("run --packages first, then --repository");
+  if (values.packages && values.runtime !== "bun")
+    throw new Error("the packages contain the Bun executable: omit --runtime");
   if (values.packages) await buildPackages(values.outfile ?? "dist/packages");
   else if (values.repository !== undefined) await buildRepository(values.repository);
   else if (values.runtime === "bun") buildForBun(values.outfile ?? "dist/meshctl");
-  else if (values.runtime === "deno") buildForDeno(values.outfile ?? "dist/meshctl-deno");
+  else if (values.runtime === "deno")
+    buildForDeno(values.outfile ?? `dist/meshctl-${values.compile ? "denort" : "deno"}`);
   else throw new Error(`--runtime ${values.runtime}: write bun or deno`);
 }
 

@@ -8,8 +8,8 @@ import { SERVER_GOSSIP_PORT } from "../agent/api/session/gossip.ts";
 import { SERVER_PORT } from "../agent/api/session/session.ts";
 import { LineLog, type LogLevel } from "../agent/base/log.ts";
 import { SystemdStatus } from "../agent/control/admin/systemd-status.ts";
-import { switchToOwnerOf } from "../agent/io/directory-owner.ts";
 import { hostAddresses } from "../agent/os/host/host-facts.ts";
+import { switchToOwnerOf } from "../agent/os/process/directory-owner.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
@@ -196,6 +196,7 @@ export async function openCa(options: ServerOptions) {
   const { stateDir, trustDomain, advertise = [] } = options;
   const { CaCommands } = await import("./ca/ca-commands.ts");
   return new CaCommands({
+    switchToOwnerOf,
     stateDir: resolve(stateDir),
     trustDomain,
     defaultTrustDomain: TRUST_DOMAIN_DEFAULT,

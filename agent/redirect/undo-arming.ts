@@ -3,8 +3,8 @@
 // it survives the agent's unit and the operator's login session. Elsewhere it is a detached
 // process.
 import { err, ok, type Result } from "../base/result.ts";
+import { ownCommand } from "../io/own-command.ts";
 import type { Runner } from "../os/process/exec.ts";
-import { ownCommand } from "../os/process/successor.ts";
 import {
   deleteRecord,
   isPending,

@@ -16,7 +16,10 @@ export const addDemo: AddCommand = (program, { setExitCode }) => {
     });
   withRawOptions(command, [
     ["--registry <where>", "store for the mesh's state: embedded or consul (default: embedded)"],
-    ["--runtime <name>", "runtime of the config server and the agents: bun or deno (default: bun)"],
+    [
+      "--runtime <name>",
+      "runtime of the config server and the agents: bun, deno or mixed (default: bun)",
+    ],
     ["--keep", "after a failure, leave everything running until Ctrl-C"],
   ]);
   examples(command, "meshctl demo", "meshctl demo --registry consul");

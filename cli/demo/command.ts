@@ -1,6 +1,6 @@
 // Parses the options of `meshctl demo`. session.ts runs it.
 import { Command, Option } from "commander";
-import { meshctlCommand } from "./lab/executable.ts";
+import { ownCommand } from "../../agent/io/own-command.ts";
 import { servePart } from "./parts/parts.ts";
 import { runSession, type SessionOptions } from "./session.ts";
 import { tour } from "./tour.ts";
@@ -21,7 +21,7 @@ export const addDemoOptions = (command: Command): Command =>
     )
     .addOption(
       new Option("--runtime <name>", "the runtime of the config server and the agents")
-        .choices(["bun", "deno"])
+        .choices(["bun", "deno", "mixed"])
         .default("bun"),
     )
     .option("--keep", "after a failure leave everything running, until Ctrl-C");
@@ -36,7 +36,7 @@ export async function demo(args: readonly string[]): Promise<number> {
     .addHelpText("after", "\nExamples:\n  meshctl demo\n  meshctl demo --registry consul")
     .action(async ({ keep = false, registry, runtime }: DemoOptions) => {
       code = await runSession({
-        meshctl: meshctlCommand(),
+        meshctl: ownCommand(),
         isCheck: false,
         needsConsul: registry === "consul",
         registry,

@@ -25,7 +25,7 @@ export interface SessionOptions {
   /** The store for the mesh's state. */
   readonly registry: "embedded" | "consul";
   /** The runtime of the config server and agents. */
-  readonly runtime: "bun" | "deno";
+  readonly runtime: "bun" | "deno" | "mixed";
   /** After a failure, leaves everything running until a signal. */
   readonly keepsFailed: boolean;
   /** Runs the tour or the check. Resolves to the exit code. */
@@ -48,7 +48,9 @@ export async function runSession(options: SessionOptions): Promise<number> {
     obstacles.push(`A demo is already running (process ${other}): stop it with \`kill ${other}\`.`);
   const consul = findConsul();
   if (options.needsConsul && !IS_ROOTLESS && consul === undefined) obstacles.push(NO_CONSUL);
-  const deno = options.runtime === "deno" ? findDeno() : undefined;
+  const deno = options.runtime === "bun" ? undefined : findDeno(options.runtime);
+  if (process.versions.bun === undefined)
+    obstacles.push("The demo's apps need Bun: run `npm start -- --runtime deno` in the checkout.");
   if (typeof deno === "string") obstacles.push(deno);
   if (obstacles.length > 0) {
     process.stderr.write(`${obstacles.join("\n")}\n`);

@@ -1,8 +1,9 @@
 // Installs this host's agent as a systemd service (executable, units, user and state directory),
 // and starts it. Every step is idempotent.
-import { chmodSync, existsSync, mkdirSync, realpathSync } from "node:fs";
+import { chmodSync, existsSync, mkdirSync, realpathSync, statSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { copyAtomicSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import { OWN_FILE, programForm } from "../../agent/io/own-command.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { selinuxMode } from "../host/selinux.ts";
 import { isPackaged, isPackagedFile } from "./packaged.ts";
@@ -30,6 +31,15 @@ const SEE_JOURNAL = `\`journalctl -u ${AGENT_UNIT} -n 50\` says why`;
 const AGAIN = "fix the cause, then join with the same token: it was not used";
 const START = `fix the cause, then run: systemctl enable --now ${REDIRECT_UNIT} ${AGENT_UNIT}; the host has joined, and needs no new token`;
 
+const DENO_PATHS = ["/usr/local/bin/deno", "/usr/bin/deno"];
+
+/** Root runs it, and the units' ProtectHome= and PrivateTmp= must not hide it. */
+function hasSystemDeno(): boolean {
+  const path = DENO_PATHS.find((candidate) => existsSync(candidate));
+  if (path === undefined) return false;
+  return statSync(path).uid === 0 && !/^\/(home|root|tmp)\//.test(realpathSync(path));
+}
+
 /**
  * Returns a failure if this program cannot install itself as a service. The sources cannot be
  * copied, and only the packages have the SELinux module.
@@ -40,8 +50,12 @@ export function refuseSelfInstall(instead: string): CommandFailure | undefined {
       "SELinux is enforcing, and only the Ironmesh packages have the policy module",
       "install the .rpm or the .deb, then run the same command with /usr/bin/meshctl",
     );
-  const [, script = ""] = process.argv;
-  if (script.startsWith("/$bunfs/")) return undefined;
+  if (programForm() === "script" && !isPackaged() && !hasSystemDeno())
+    return new CommandFailure(
+      "the services need Deno in /usr/local/bin or /usr/bin, owned by root and outside home directories",
+      `as root, run: install -m 755 YOUR_DENO ${DENO_PATHS[0]}`,
+    );
+  if (programForm() !== "sources") return undefined;
   return new CommandFailure(
     "only the built executable can install itself as a service",
     `build it (\`npm run build\`), or ${instead}`,
@@ -121,9 +135,9 @@ export function writeMissing(files: readonly UnitFile[]): void {
  */
 export function installExecutable(): void {
   if (isPackaged()) return;
-  if (existsSync(EXECUTABLE) && realpathSync(EXECUTABLE) === realpathSync(process.execPath)) return;
+  if (existsSync(EXECUTABLE) && realpathSync(EXECUTABLE) === realpathSync(OWN_FILE)) return;
   createParent(EXECUTABLE);
-  copyAtomicSync(process.execPath, EXECUTABLE, 0o755);
+  copyAtomicSync(OWN_FILE, EXECUTABLE, 0o755);
 }
 
 export function installFile(path: string, text: string): void {

@@ -3,7 +3,6 @@
 import { existsSync, mkdirSync, realpathSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { flushSync } from "../../agent/io/atomic-file.ts";
-import { switchToOwnerOf } from "../../agent/io/directory-owner.ts";
 import { createCaCsr, createIntermediate, createRoot } from "../../agent/pki/x509.ts";
 import { CaChain, subjectOf } from "./ca-chain.ts";
 import { caWarningsOf, expiriesOf, isBuiltIn } from "./ca-expiry.ts";
@@ -18,6 +17,8 @@ export interface CaCommandsConfig extends ChainUse {
   readonly trustDomain: string | undefined;
   readonly defaultTrustDomain: string;
   requestFromVault(trustDomain: string): Promise<CheckedCa>;
+  /** Takes the ids of the directory's owner. Returns the function that restores the previous ones. */
+  switchToOwnerOf(directory: string): () => void;
 }
 
 export class CaCommands {
@@ -190,7 +191,7 @@ export class CaCommands {
 
   /** `use` must access the files synchronously. */
   #withFiles<T>(use: (files: CaFiles) => T): T {
-    const restoreIds = switchToOwnerOf(this.#config.stateDir);
+    const restoreIds = this.#config.switchToOwnerOf(this.#config.stateDir);
     try {
       return use(new CaFiles(this.#config.stateDir));
     } finally {

@@ -1,4 +1,4 @@
-// Tests `bun build.ts --runtime deno` when Deno's base binary (denort) is unavailable.
+// Tests `bun build.ts --runtime deno --compile` when Deno's base binary (denort) is unavailable.
 import { afterAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdtempSync, rmSync } from "node:fs";
@@ -13,17 +13,21 @@ function underDeno(runtime: string): void {
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
   const outfile = join(directory, "meshctl-deno");
   const build = (denort: string) =>
-    spawnSync(process.execPath, ["build.ts", "--runtime", "deno", `--outfile=${outfile}`], {
-      encoding: "utf8",
-      env: { ...process.env, IRONMESH_DENO: runtime, DENORT_BIN: denort },
-    });
+    spawnSync(
+      process.execPath,
+      ["build.ts", "--runtime", "deno", "--compile", `--outfile=${outfile}`],
+      {
+        encoding: "utf8",
+        env: { ...process.env, IRONMESH_DENO: runtime, DENORT_BIN: denort },
+      },
+    );
 
-  test("a missing denort binary is reported with a hint, and the bundle is still built", () => {
+  test("a missing denort binary is reported with a hint", () => {
     const { status, stderr } = build(join(directory, "denort"));
     expect([status, existsSync(outfile)]).toEqual([1, false]);
     expect(stderr).toContain(`no ${outfile}: \`deno compile\` puts the bundle into a base binary`);
-    expect(stderr).toContain("in DENORT_BIN, or run the bundle: `deno run");
-    expect(existsSync("dist/deno/cli/main.js")).toBe(true);
+    expect(stderr).toContain("in DENORT_BIN, or omit --compile");
+    expect(existsSync(outfile)).toBe(false);
   });
 
   test("a build that yields a plain Deno instead of meshctl fails and leaves no executable", () => {

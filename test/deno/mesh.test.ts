@@ -1,23 +1,24 @@
 // Tests a mesh whose config server, agents and commands all run under Deno. Runs suites of test/e2e
-// with the Deno launcher instead of the executable, and the first five steps of the demo's check.
+// with the script for Deno instead of the executable.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
-import { existsSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { copyDenoScript } from "../support/base/deno-script.ts";
 import { canRun } from "../support/hosts/hosts.ts";
 import { deno } from "./deno.ts";
-import { BUNDLE, makeLauncher } from "./launcher.ts";
 
-const EXECUTABLE = "dist/meshctl";
-const CHECK_STEPS = "1,2,3,4,5";
-if (deno !== undefined && (await canRun("a mesh under Deno"))) underDeno(deno);
+if (deno !== undefined && (await canRun("a mesh under Deno"))) underDeno();
 
-function underDeno(runtime: string): void {
+function underDeno(): void {
   setDefaultTimeout(400_000);
-  let launcher: ReturnType<typeof makeLauncher>;
+  const directory = mkdtempSync(join(tmpdir(), "ironmesh-deno-"));
+  let script: string;
   beforeAll(() => {
-    launcher = makeLauncher(runtime);
+    script = copyDenoScript(directory);
   });
-  afterAll(() => rmSync(launcher.directory, { recursive: true, force: true }));
+  afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
   /**
    * Runs the tests of a test/e2e file whose names match `pattern`. Returns how many passed. Throws
@@ -30,7 +31,7 @@ function underDeno(runtime: string): void {
       env: {
         ...process.env,
         IRONMESH_TIER: "full",
-        IRONMESH_EXECUTABLE: launcher.path,
+        IRONMESH_EXECUTABLE: script,
         IRONMESH_PATIENCE: "6",
         IRONMESH_TEST_RUNTIME: "deno",
       },
@@ -52,7 +53,7 @@ function underDeno(runtime: string): void {
     expect(suite("traffic/socket-behavior")).toBe(6);
   });
 
-  test("unencrypted datagrams keep their DSCP, ECN, TTL and boundaries", () => {
+  test("datagrams keep their DSCP, ECN, TTL and boundaries", () => {
     expect(suite("traffic/datagram-behavior", "IPv4.*same DSCP")).toBe(1);
   });
 
@@ -108,7 +109,7 @@ function underDeno(runtime: string): void {
     expect(suite("gateways/gateways", "^an agent at the edge (serves|ends|carries)")).toBe(3);
   });
 
-  test("datagrams reach a service outside the mesh (only encrypted ones are unsupported under Deno)", () => {
+  test("datagrams reach a service outside the mesh", () => {
     expect(suite("traffic/http", "^datagrams to a service outside the mesh")).toBe(1);
   });
 
@@ -134,8 +135,7 @@ function underDeno(runtime: string): void {
   });
 
   test("mesh-wide rate limits hold, and survive a crash of the server", () => {
-    // Deno has no in-place upgrade.
-    expect(suite("traffic/quotas", "^(?!an agent that upgrades)")).toBe(3);
+    expect(suite("traffic/quotas")).toBe(4);
   });
 
   test("a dry run replays the calls that agents recorded", () => {
@@ -146,16 +146,7 @@ function underDeno(runtime: string): void {
     expect(suite("lifecycle/start-and-stop")).toBeGreaterThanOrEqual(5);
   });
 
-  test("the demo's check holds in its first five steps", () => {
-    expect([existsSync(EXECUTABLE), existsSync(BUNDLE)]).toEqual([true, true]);
-    const args = ["test/demo/main.ts", "--runtime", "deno", "--part", CHECK_STEPS];
-    const { status, stdout, stderr } = spawnSync(process.execPath, args, {
-      encoding: "utf8",
-      timeout: 300_000,
-      env: { ...process.env, IRONMESH_DENO: runtime },
-    });
-    console.log(stdout, stderr);
-    expect(status).toBe(0);
-    expect(stdout.match(/^ok [0-9]+ /gm)).toHaveLength(5);
+  test("an agent upgrades in place, and keeps serving if the new file is broken", () => {
+    expect(suite("lifecycle/upgrade")).toBe(3);
   });
 }

@@ -1,10 +1,12 @@
 // The bookstore example with Debian's Ansible, over SSH to three booted machines: installation, rolling updates and removal.
+// The server and the agent on store-1 run under Deno.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { chmodSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
+import { chmodSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import type { LoginResponse } from "../../agent/api/operator/operator-api.ts";
 import { createKey } from "../../registry/backup/backup-file.ts";
 import { Ansible, changesOf, type Play, sshVariables } from "../ansible/ansible.ts";
+import { DENO_SCRIPT, requireDeno } from "../support/base/deno-script.ts";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { enableSsh } from "./support/ssh.ts";
@@ -43,6 +45,15 @@ beforeAll(async () => {
   );
   writeFileSync(example("inventory.yml"), inventory);
   symlinkSync(resolve("dist/meshctl"), example("meshctl"));
+  symlinkSync(resolve(DENO_SCRIPT), example("meshctl-deno"));
+  const script = "{{ mesh_binary }}-deno";
+  const variables = {
+    mesh_agent_binary: script,
+    mesh_server_binary: script,
+    mesh_deno: requireDeno(),
+  };
+  mkdirSync(example("host_vars"));
+  writeFileSync(example("host_vars/store-1.json"), JSON.stringify(variables));
 });
 afterAll(async () => {
   if (hosts === undefined) return;
@@ -146,6 +157,7 @@ test.skipIf(!isHere)("a rolling update restarts every agent, and no request fail
   bytes[15] = 1;
   writeFileSync(newer, bytes);
   chmodSync(newer, 0o755);
+  writeFileSync(`${newer}-deno`, readFileSync(DENO_SCRIPT, "utf8").replace("\n", "\n\n"));
   await machine("c").sh(
     "rm -f /tmp/stop; systemd-run -q --unit=calls bash -c 'while [ ! -e /tmp/stop ]; do curl -s -m 15 -o /dev/null -w \"%{http_code}\\n\" http://productpage:9080/productpage >> /tmp/calls; sleep 0.1; done'",
   );
@@ -162,7 +174,8 @@ test.skipIf(!isHere)("a rolling update restarts every agent, and no request fail
   expect(failed).toEqual([]);
   const after = await versionsServed();
   expect(after.filter((one, i) => one === before[i])).toEqual([]);
-  const running = "readlink /proc/$(systemctl show -p MainPID --value ironmesh-agent)/exe";
+  const running = `cd /proc/$(systemctl show -p MainPID --value ironmesh-agent)
+    find exe fd -ignore_readdir_race -lname '*/meshctl*' -printf %l`;
   for (const name of NAMES) expect(await machine(name).sh(running)).toBe("/usr/local/bin/meshctl");
 });
 
@@ -232,6 +245,7 @@ test.skipIf(!isHere)(
 
 test.skipIf(!isHere)("removal leaves no file, rule or user", async () => {
   expectGood(await play(REMOVE, "-e", "mesh_server_purge=true"));
+  await machine("a").sh("rm /usr/local/bin/deno"); // it stays, because other programs may use it
   for (const name of NAMES)
     expect(
       await machine(name).sh(

@@ -1,7 +1,6 @@
 // Follows the pages of docs/operations that no other booted test runs, in order, on one mesh.
 // Machine c has the config server, Consul and Vault. Host b later runs the second server.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { cpSync } from "node:fs";
 import { runOrThrow } from "../../cli/demo/lab/shell.ts";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import { TestVault } from "../support/security/vault.ts";
@@ -254,21 +253,5 @@ describe.skipIf(!isHere)("docs/operations", () => {
     } finally {
       await vault.stop();
     }
-  });
-
-  test("deno: the bundle joins, and its agent reaches a STRICT service", async () => {
-    const build = `${process.execPath} build.ts --runtime deno || test -s dist/deno/cli/main.js`;
-    await runOrThrow(["sh", "-c", build], { timeoutMs: 300_000 });
-    cpSync("dist/deno", c.path("opt/deno"), { recursive: true });
-    const launcher = (await runOrThrow(["bash", ".ci/deno"])).trim();
-    const executable = await runOrThrow([launcher, "eval", "console.log(Deno.execPath())"]);
-    shareRuntime(c, "usr/bin/deno", executable.trim());
-    const deno = /deno run.* /.exec(codeOf("deno", "deno run"))?.[0];
-    const meshctl = `env DENO_DIR=/dev/null ${deno} /opt/deno/cli/main.js`;
-    const unit = `systemd-run -q --uid ironmesh -p RuntimeDirectory=ironmesh \
-      -p 'AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_NET_BIND_SERVICE'`;
-    await c.sh(`meshctl token create --host c | ${unit} --pipe ${meshctl} join - --no-service`);
-    await c.sh(`${unit} --unit deno ${meshctl} agent`);
-    await until(c, `${CURL} http://reviews:9080/`, /200/);
   });
 });

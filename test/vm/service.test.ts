@@ -1,8 +1,9 @@
 // Tests the agent as a systemd service on booted machines: installation by one command, kills,
 // hangs, reboots, power cuts and removal. Machine c runs the config server, a an app, and b its
-// clients.
+// clients. The services on b and c run under Deno.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { Finding } from "../../cli/host/finding.ts";
+import { DENO_SCRIPT } from "../support/base/deno-script.ts";
 import { eventually, Hosts } from "../support/hosts/hosts.ts";
 import { type Calls, callsOf } from "./support/calls.ts";
 import { filesOf } from "./support/files.ts";
@@ -13,6 +14,7 @@ import {
   operator,
   REVIEWS_AND_CALLER,
   RUNTIME,
+  shareDeno,
   shareRuntime,
   slowNetwork,
   untilSettled,
@@ -58,7 +60,8 @@ beforeAll(async () => {
   [a, b, c] = (await Promise.all(
     (["a", "b", "c"] as const).map((name) => Machine.boot(name, hosts.namespaceOf(name))),
   )) as [Machine, Machine, Machine];
-  await installServer(c);
+  await installServer(c, shareDeno(c));
+  shareDeno(b);
   for (const machine of [a, b]) shareRuntime(machine);
   a.write("srv/app.js", APP);
   a.write("etc/systemd/system/reviews.service", unit(`${RUNTIME} /srv/app.js`, "User=reviews"));
@@ -105,7 +108,7 @@ test.skipIf(!isHere)("join turns a clean machine into a serving member within 10
     [b, ["productpage", "batch"]],
   ] as const) {
     const token = await joinToken(c, machine.name, accounts);
-    shareRuntime(machine, "root/meshctl", "dist/meshctl");
+    shareRuntime(machine, "root/meshctl", machine === b ? DENO_SCRIPT : "dist/meshctl");
     const from = performance.now();
     const output = await machine.sh(`echo ${token} | /root/meshctl join - 2>&1`);
     const tookMs = performance.now() - from;
@@ -340,7 +343,8 @@ test.skipIf(!isHere)(
         `reload of the agent on ${machine.name}: process ${pid} -> ${now}, ${statuses.length} calls, the longest took ${longestMs.toFixed(0)} ms`,
       );
       expect(now).not.toBe(pid);
-      expect(await machine.sh(`readlink /proc/${now}/exe`)).toBe("/usr/local/bin/meshctl");
+      const file = `find /proc/${now}/exe /proc/${now}/fd -ignore_readdir_race -lname '*/meshctl*' -printf %l`;
+      expect(await machine.sh(file)).toBe("/usr/local/bin/meshctl");
       expect(statuses.filter((status) => status !== "200")).toEqual([]);
       expect(await machine.sh("systemctl is-active ironmesh-agent")).toBe("active");
       // Waits past the watchdog timeout, to show that the new process sends the keep-alives.
@@ -461,7 +465,7 @@ test.skipIf(!isHere)(
       ).toBe("");
       expect(
         await machine.sh(
-          "systemctl list-units --all --no-legend 'ironmesh*'; ls /proc/*/exe -l 2>/dev/null | grep meshctl || true; getent passwd ironmesh || true",
+          "systemctl list-units --all --no-legend 'ironmesh*'; ls /proc/*/exe -l 2>/dev/null | grep -e meshctl -e deno || true; getent passwd ironmesh || true",
         ),
       ).toBe("");
       // A second leave works too.

@@ -4,6 +4,7 @@
 import type { AgentStatus } from "../../api/session/admin.ts";
 import { err } from "../../base/result.ts";
 import type { SharedSlots } from "../../base/slots.ts";
+import { OWN_FILE } from "../../io/own-command.ts";
 import type { StateFiles } from "../../io/state-files.ts";
 import { findBuilds, signalProcess } from "../../os/process/builds.ts";
 import {
@@ -94,7 +95,7 @@ export class UpgradeCoordinator {
         clock,
         timers,
         log,
-        builds: findBuilds(options, process.execPath),
+        builds: findBuilds(options, OWN_FILE),
         start: async (target) =>
           subsystems.isStopping ? err("the agent is shutting down") : this.#upgrade.run(target),
         signal: signalProcess,
@@ -128,7 +129,7 @@ export class UpgradeCoordinator {
     adminListeners.open(predecessor.sockets);
     await Promise.all([adminListeners.serve(), this.#deps.pool.load()]);
     this.#predecessor = undefined;
-    predecessor.notifyServing(this.moves.hasInbox);
+    predecessor.notifyServing();
     this.moves.succeed();
     this.becomeServingAgent();
   }
@@ -145,20 +146,16 @@ export class UpgradeCoordinator {
     withinMs: number,
     target?: SuccessorTarget,
   ): ReturnType<typeof startSuccessor> {
-    let takesRelays = false;
     const options = {
       withinMs,
       seed: this.#deps.seed,
       unstored: this.#deps.files.unstored,
       // These were removed from our environment, and the successor needs them.
       env: managerEnv(this.#deps.manager),
-      onTakesRelays: () => {
-        takesRelays = true;
-      },
     };
     const handed = [...sockets, ...this.moves.openMailbox()];
     const outcome = await startSuccessor(args, handed, options, target);
-    this.moves.settleMailbox(outcome.ok && takesRelays);
+    this.moves.settleMailbox(outcome.ok);
     return outcome;
   }
 }

@@ -106,10 +106,6 @@ export class RelayMoves {
     return this.#lazyFdPassing;
   }
 
-  /** True while a predecessor can pass its relays to this process. */
-  get hasInbox(): boolean {
-    return this.#inbox !== undefined;
-  }
   get isEmpty(): boolean {
     return this.#parked.size === 0;
   }
@@ -150,7 +146,7 @@ export class RelayMoves {
     this.#releases.set(requestId, (holder) => {
       if (holder !== "none") done(holder);
       else if (--repliesLeft === 0)
-        done(this.hasInbox || this.#deps.hasOldProcesses() ? "unreachable" : "none");
+        done(this.#inbox !== undefined || this.#deps.hasOldProcesses() ? "unreachable" : "none");
     });
     for (const { handle } of threads) handle.send({ type: "release_link", requestId, claim });
     return { cancel: () => void this.#releases.delete(requestId) };
@@ -233,7 +229,7 @@ export class RelayMoves {
     return this.#outbox === undefined ? [] : [{ name: MAILBOX, fd: this.#outbox.reader }];
   }
 
-  /** `isInUse` is true if the successor serves and reads the mailbox. */
+  /** `isInUse` is true if the successor serves. */
   settleMailbox(isInUse: boolean): void {
     if (this.#outbox === undefined) return;
     this.#fdPassing.close(this.#outbox.reader);

@@ -16,7 +16,6 @@ const open = () =>
     ioctl: "i32 i32 word at",
     poll: "i32 at word i32",
     socketpair: "i32 i32 i32 i32 at",
-    memfd_create: "i32 at u32",
   });
 let opened: ReturnType<typeof open> | undefined;
 /** Loaded on first use, because many agents never need these functions. */

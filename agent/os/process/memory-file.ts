@@ -1,31 +1,47 @@
-// Passes text to a child process in an anonymous file (memfd_create(2)), which needs no disk.
-import { closeSync, readFileSync, writeFileSync } from "node:fs";
-import { mapArena, openLibrary } from "../sys/ffi.ts";
+// Anonymous files (memfd_create(2)), which pass bytes to another process without a disk. All access
+// goes through libc, because Deno's node:fs rejects descriptors that it did not open.
+import { openLibrary } from "../sys/ffi.ts";
+import { openLibc } from "../sys/libc.ts";
+import { createMemfd } from "../sys/syscalls.ts";
 
-const MFD_CLOEXEC = 1;
-let emptyName: ReturnType<typeof mapArena> | undefined;
+const SEEK_END = 2;
 
-/** Returns the descriptor, which the caller must close. Throws if the kernel has no memory. */
-export function createMemoryFile(text: string): number {
-  emptyName ??= mapArena(4_096);
-  const { memfd_create } = openLibrary("libc.so.6", { memfd_create: "i32 word u32" });
-  const fd = memfd_create(emptyName.base, MFD_CLOEXEC);
-  if (fd < 0) throw new Error("cannot create a file in memory (memfd_create)");
-  try {
-    // A second open file keeps this descriptor's offset at 0 for the reader.
-    writeFileSync(`/proc/self/fd/${fd}`, text);
-  } catch (cause) {
-    closeSync(fd);
-    throw cause;
-  }
-  return fd;
+interface FileCalls {
+  write(fd: number, bytes: Uint8Array, length: number): number;
+  pread(fd: number, bytes: Uint8Array, length: number, offset: number): number;
+  lseek(fd: number, offset: number, whence: number): number | bigint;
+}
+let opened: FileCalls | undefined;
+function calls(): FileCalls {
+  opened ??= openLibrary("libc.so.6", {
+    write: "i32 i32 bytes word",
+    pread: "i32 i32 bytes word word",
+    lseek: "word i32 word i32",
+  }) as unknown as FileCalls;
+  return opened;
 }
 
-/** Reads the text, and closes the descriptor. */
-export function consumeMemoryFile(fd: number): string {
-  try {
-    return readFileSync(fd, "utf8");
-  } finally {
-    closeSync(fd);
-  }
+/**
+ * Returns the descriptor, which the caller must close, or undefined if memory or descriptors have
+ * run out. `nameAt` is a C string's address.
+ */
+export function createMemoryFile(
+  nameAt: number,
+  pieces: readonly Uint8Array[],
+): number | undefined {
+  const fd = createMemfd(nameAt);
+  if (fd < 0) return undefined;
+  if (pieces.every((piece) => calls().write(fd, piece, piece.length) === piece.length)) return fd;
+  openLibc().close(fd);
+  return undefined;
+}
+
+export const memoryFileBytes = (fd: number): number => Number(calls().lseek(fd, 0, SEEK_END));
+
+/** Throws if the file is too short. */
+export function readMemoryFile(fd: number, offset = 0, length = memoryFileBytes(fd)): Uint8Array {
+  const bytes = new Uint8Array(length);
+  if (length > 0 && calls().pread(fd, bytes, length, offset) !== length)
+    throw new Error("cannot read a file that another process passed");
+  return bytes;
 }

@@ -1,37 +1,38 @@
 // The process side of an in-place upgrade. The agent spawns the executable now at its own path and
-// passes it every listening socket as an inherited descriptor. The child reports over the IPC
-// channel that it is serving. On any other outcome the parent continues as before.
+// passes it every listening socket over a socket pair (SCM_RIGHTS). The child reports over the same
+// pair that it is serving. On any other outcome the parent continues as before.
+//
+// The child inherits only its end of the pair, because Deno's spawn() clears O_NONBLOCK on every
+// descriptor that it passes, also for the parent. The two processes may have different runtimes.
 //
 //   parent --spawn, sockets--> child: loads, adopts, serves --"serving"--> parent: stops accepting, drains, exits
 //                                 \--exits, or times out--> parent kills the child and continues
-import { closeSync } from "node:fs";
+import type { ChildProcess } from "node:child_process";
 import { err, ok, type Result } from "../../base/result.ts";
+import { ownCommand } from "../../io/own-command.ts";
 import type { FileGroup } from "../../io/state-files.ts";
-import { openLibrary } from "../sys/ffi.ts";
-import { isBun } from "../sys/runtime.ts";
-import { consumeMemoryFile, createMemoryFile } from "./memory-file.ts";
+import { F_SETFD, FD_CLOEXEC, openLibc } from "../sys/libc.ts";
+import { FDS_MAX, FdPassing } from "../tcp/fd-passing.ts";
+import { readMemoryFile } from "./memory-file.ts";
 import type { NamedDescriptor } from "./sd-notify.ts";
 
-/** Variable with the names of the passed descriptors, in fd order. */
+/** Variable with the names of the passed sockets, in the order of sending. */
 const NAMES = "IRONMESH_HANDED_OVER";
-/** After standard input, output, error, and the channel. */
-const FIRST_FD = 4;
+/** The child's end of the pair. */
+const CHANNEL_FD = 3;
 const SOCKETS_MAX = 4_096;
-/** The name of the descriptor with the state that is not on disk. Absent if all is stored. */
+/** The first descriptor: a file with the state that is not on disk. */
 const UNSTORED = "unstored-state";
-const SERVING = "serving";
-/**
- * Sent before SERVING, and only to a parent that passed a mailbox, because an older parent reads a
- * single message.
- */
-const TAKES_RELAYS = "takes_relays";
-const F_SETFD = 2;
-const FD_CLOEXEC = 1;
-/**
- * The path that this process was started from. After an upgrade it leads to the new file, which is
- * intended.
- */
-const EXECUTABLE = process.execPath;
+const NO_RESOURCES =
+  "cannot pass the sockets: check the agent's memory and its limit of open files";
+/** The main thread has no event loop of ours that could watch the pair. */
+const POLL_MS = 5;
+
+let shared: FdPassing | undefined;
+function fdPassing(): FdPassing {
+  shared ??= new FdPassing();
+  return shared;
+}
 
 /**
  * Variable that marks a successor as a canary, with the duration in milliseconds
@@ -57,78 +58,74 @@ interface SuccessorOptions {
   readonly seed: readonly [number, number];
   /** State that could not be written. The new process uses it instead of the older files. */
   readonly unstored: readonly FileGroup[];
-  /** The new process reads the mailbox among its sockets (agent/control/upgrade/relay-moves.ts). */
-  onTakesRelays?(): void;
 }
 
 /**
  * Resolves to the new process's pid once it serves, or to the reason why it does not. `args` follow
  * the executable's name.
  */
-export function startSuccessor(
+export async function startSuccessor(
   args: readonly string[],
   sockets: readonly NamedDescriptor[],
-  { withinMs, env, seed, unstored, onTakesRelays }: SuccessorOptions,
-  { executable, canaryMs }: SuccessorTarget = { executable: EXECUTABLE },
+  { withinMs, env, seed, unstored }: SuccessorOptions,
+  target?: SuccessorTarget,
 ): Promise<Result<number, string>> {
-  const canaryEnv = canaryMs === undefined ? {} : { [CANARY]: `${canaryMs}` };
-  if (!isBun) {
-    return Promise.resolve(err("under Deno an agent cannot be upgraded in place: restart it"));
-  }
-  if (sockets.length > SOCKETS_MAX) {
-    return Promise.resolve(err(`too many sockets to hand over: ${sockets.length}`));
-  }
-  return new Promise((resolve) => {
+  if (sockets.length > SOCKETS_MAX) return err(`too many sockets to hand over: ${sockets.length}`);
+  const passing = fdPassing();
+  const channel = passing.openMailbox();
+  const state = passing.createFile(UNSTORED, [Buffer.from(JSON.stringify(unstored))]);
+  try {
+    if (channel === undefined || state === undefined) return err(NO_RESOURCES);
+    const fds = [state, ...sockets.map(({ fd }) => fd)];
+    for (let at = 0; at < fds.length; at += FDS_MAX)
+      if (passing.sendDescriptors(channel.writer, fds.slice(at, at + FDS_MAX)) !== "sent")
+        return err(NO_RESOURCES);
+    const [program = "", ...before] = target === undefined ? ownCommand() : [target.executable];
     const { spawn } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
-    const state =
-      unstored.length === 0
-        ? []
-        : [{ name: UNSTORED, fd: createMemoryFile(JSON.stringify(unstored)) }];
-    const handed = [...sockets, ...state];
-    const child = spawn(executable, [...scriptOf(), ...args], {
-      stdio: ["ignore", 1, 2, "ipc", ...handed.map(({ fd }) => fd)],
+    const child = spawn(program, [...before, ...args], {
+      stdio: ["ignore", "inherit", "inherit", channel.reader],
       env: {
         ...process.env,
         ...env,
-        ...canaryEnv,
+        ...(target?.canaryMs === undefined ? {} : { [CANARY]: `${target.canaryMs}` }),
         [SEED]: seed.join(),
-        [NAMES]: JSON.stringify(handed.map(({ name }) => name)),
+        [NAMES]: JSON.stringify(sockets.map(({ name }) => name)),
       },
     });
-    for (const { fd } of state) closeSync(fd);
-    const end = (outcome: Result<number, string>): void => {
-      clearTimeout(timer);
-      if (!outcome.ok) child.kill("SIGKILL");
-      resolve(outcome);
-    };
-    const timer = setTimeout(
-      () =>
-        end(err(`the new process did not serve within ${withinMs / 1_000} s: its log says why`)),
-      withinMs,
-    );
-    child.once("error", (cause) => end(err(`${executable} cannot be started: ${cause.message}`)));
-    child.once("exit", (code, signal) =>
-      end(err(`the new process exited with ${code ?? signal}: its log says why`)),
-    );
-    child.on("message", (message) => {
-      if (message === TAKES_RELAYS) onTakesRelays?.();
-      if (message !== SERVING || child.pid === undefined) return;
-      end(ok(child.pid));
-      child.disconnect();
-      child.unref();
-    });
-  });
+    return await untilServing(child, channel.writer, withinMs);
+  } finally {
+    for (const fd of [state, channel?.reader, channel?.writer])
+      if (fd !== undefined) passing.close(fd);
+  }
 }
 
-/**
- * When run from source, the runtime's first argument is the script. In a compiled executable it is
- * a virtual path, which is omitted.
- */
-const scriptOf = (): readonly string[] =>
-  process.argv[1]?.includes("$bunfs") ? [] : process.argv.slice(1, 2);
-
-/** The command that starts this program again, also when run from source. */
-export const ownCommand = (): readonly string[] => [EXECUTABLE, ...scriptOf()];
+/** Kills the child unless it sends a message on `channel` in time. */
+async function untilServing(
+  child: ChildProcess,
+  channel: number,
+  withinMs: number,
+): Promise<Result<number, string>> {
+  const { promise, resolve } = Promise.withResolvers<Result<number, string>>();
+  const fail = (reason: string): void => resolve(err(reason));
+  const limit = setTimeout(
+    () => fail(`the new process did not serve within ${withinMs / 1_000} s: its log says why`),
+    withinMs,
+  );
+  const poll = setInterval(() => {
+    const isServing = typeof fdPassing().receiveDescriptors(channel) === "object";
+    if (isServing && child.pid !== undefined) resolve(ok(child.pid));
+  }, POLL_MS);
+  child.on("error", (cause) => fail(`${child.spawnfile} cannot be started: ${cause.message}`));
+  child.once("exit", (code, signal) =>
+    fail(`the new process exited with ${code ?? signal}: its log says why`),
+  );
+  const outcome = await promise;
+  clearTimeout(limit);
+  clearInterval(poll);
+  if (outcome.ok) child.unref();
+  else if (child.pid !== undefined) child.kill("SIGKILL");
+  return outcome;
+}
 
 export interface Predecessor {
   readonly sockets: readonly NamedDescriptor[];
@@ -139,45 +136,55 @@ export interface Predecessor {
   /** The predecessor's secret seed for hashing clients. */
   readonly seed: readonly [number, number];
   /** Notifies the predecessor that this process alone accepts connections from now on. */
-  notifyServing(takesRelays: boolean): void;
+  notifyServing(): void;
 }
 
-/** The sockets passed by the agent that started this process. Empty if no agent did. */
-function handedSockets(): readonly NamedDescriptor[] {
-  const text = process.env[NAMES];
-  if (text === undefined || process.send === undefined) return [];
+function parseNames(text: string): readonly string[] {
   const names: unknown = JSON.parse(text);
   if (!Array.isArray(names) || !names.every((name) => typeof name === "string")) {
     throw new Error(`${NAMES} is malformed: start meshctl agent without it`);
   }
-  return names.map((name: string, at) => ({ name, fd: FIRST_FD + at }));
+  return names;
+}
+
+/** The parent queued all of them before it started this process. */
+function receiveAll(count: number): readonly number[] {
+  const fds: number[] = [];
+  while (fds.length < count) {
+    const message = fdPassing().receiveDescriptors(CHANNEL_FD);
+    if (typeof message === "string" || !message.isWhole)
+      throw new Error(
+        `the sockets of ${NAMES} did not arrive: raise the limit of open files, or unset it`,
+      );
+    fds.push(...message.fds);
+  }
+  return fds;
 }
 
 /** Returns undefined if this process was not started by an agent. Call it once. */
 export function findPredecessor(): Predecessor | undefined {
-  const isSuccessor = process.env[NAMES] !== undefined && process.send !== undefined;
-  const handed = handedSockets();
-  const sockets = handed.filter(({ name }) => name !== UNSTORED);
-  const state = handed.find(({ name }) => name === UNSTORED);
+  const text = process.env[NAMES];
   delete process.env[NAMES]; // our own children are not successors
   const canaryMs = Number(process.env[CANARY]) || undefined;
   delete process.env[CANARY];
   const [, low, high] = /^(-?\d+),(-?\d+)$/.exec(process.env[SEED] ?? "") ?? [];
   delete process.env[SEED];
-  if (!isSuccessor) return undefined;
+  if (text === undefined) return undefined;
   if (low === undefined)
     throw new Error(`${SEED} is missing or malformed: start meshctl agent without ${NAMES}`);
-  // A child that outlived us would keep the accept queues open, with no process accepting.
-  const { fcntl } = openLibrary("libc.so.6", { fcntl: "i32 i32 i32 i32" });
-  for (const { fd } of sockets) fcntl(fd, F_SETFD, FD_CLOEXEC);
+  openLibc().fcntl(CHANNEL_FD, F_SETFD, FD_CLOEXEC);
+  const names = parseNames(text);
+  const [state = -1, ...fds] = receiveAll(1 + names.length);
+  const unstored = JSON.parse(Buffer.from(readMemoryFile(state)).toString()) as FileGroup[];
+  fdPassing().close(state);
   return {
-    sockets,
-    unstored: state === undefined ? [] : (JSON.parse(consumeMemoryFile(state.fd)) as FileGroup[]),
+    sockets: names.map((name, at) => ({ name, fd: fds[at] ?? -1 })),
+    unstored,
     canaryMs,
     seed: [Number(low), Number(high)],
-    notifyServing: (takesRelays) => {
-      if (takesRelays) process.send?.(TAKES_RELAYS);
-      process.send?.(SERVING); // the parent closes the channel
+    notifyServing: () => {
+      fdPassing().sendDescriptors(CHANNEL_FD, []);
+      fdPassing().close(CHANNEL_FD);
     },
   };
 }

@@ -2,8 +2,11 @@
 // address is a u32 (Deno passes a 64-bit "usize" 130 ns slower). A signature is text, with the
 // result first and then the arguments: "i32 i32 at i32".
 
-/** `at` is an address in an arena. `word` is 64 bits, which Deno returns as a bigint. */
-export type Kind = "i32" | "u32" | "at" | "word";
+/**
+ * `at` is an address in an arena. `word` is 64 bits, which Deno returns as a bigint. `bytes` is a
+ * Uint8Array, for calls outside the hot path.
+ */
+export type Kind = "i32" | "u32" | "at" | "word" | "bytes";
 export type Call = (...args: number[]) => number;
 
 interface Native {
@@ -18,7 +21,7 @@ const noExecutableMemory = (): Error =>
 
 async function bunNative(): Promise<Native> {
   const { dlopen, toArrayBuffer } = await import("bun:ffi");
-  const kinds = { i32: "i32", u32: "u32", at: "u32", word: "i64_fast" } as const;
+  const kinds = { i32: "i32", u32: "u32", at: "u32", word: "i64_fast", bytes: "ptr" } as const;
   return {
     open: (library, symbols) => {
       const signatures = Object.entries(symbols).map(([name, [returns = "i32", ...args]]) => [
@@ -43,7 +46,7 @@ interface DenoFfi {
 }
 
 function denoNative(deno: DenoFfi): Native {
-  const kinds = { i32: "i32", u32: "u32", at: "u32", word: "i64" } as const;
+  const kinds = { i32: "i32", u32: "u32", at: "u32", word: "i64", bytes: "buffer" } as const;
   return {
     open: (library, symbols) =>
       deno.dlopen(

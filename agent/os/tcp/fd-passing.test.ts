@@ -84,7 +84,7 @@ test("a mailbox passes sockets and bytes, and each end sees when the other has c
   fdPassing.release(sent);
   const [got] = fdPassing.receive(reader) as [MovedRelay];
   expect([Buffer.compare(got.down.unsent, unsent), got.facts]).toEqual([0, sent.facts]);
-  up.peer.write("abc");
+  await new Promise((resolve) => up.peer.write("abc", resolve));
   expect(read(socketsOf(got)[1]?.fd ?? -1, 100)).toBe(3);
   expect(fdPassing.hasReader(writer)).toBe(true);
   fdPassing.close(reader);
@@ -114,7 +114,7 @@ test("after a kill a relay is recovered once, and only if every byte read was al
     const record = relayOf(sideOf(down.fd, true), sideOf(up.fd, true));
     const stored = [store(record), store(record)];
     const copy = libc.fcntl(stored[0] ?? -1, F_DUPFD_CLOEXEC, 0); // The service manager's copy.
-    down.peer.write("12345678");
+    await new Promise((resolve) => down.peer.write("12345678", resolve));
     expect([read(down.fd, 5), write(up.fd, written)]).toEqual([5, written]);
     fdPassing.release(record);
     const { relays, lost } = fdPassing.recover(stored);

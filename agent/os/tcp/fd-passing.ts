@@ -1,8 +1,8 @@
 // Passes relays to another process by file descriptor passing (SCM_RIGHTS, unix(7)). A batch is one
 // message on a unix socket pair: a memfd with the records, followed by the relays' sockets. The
 // pair has no name, so only a process that was given one end can read it. Nothing is written to
-// disk.
-import { fstatSync, readSync, writeSync } from "node:fs";
+// disk. An upgrade passes the listeners in the same way (agent/os/process/successor.ts).
+import { readlinkSync } from "node:fs";
 import {
   catchUp,
   type MovedRelay,
@@ -12,6 +12,7 @@ import {
   socketsOf,
 } from "../../base/net/relay-state.ts";
 import { moreLibc, readCounters, resetShared, type Scratch } from "../loop/shared-socket.ts";
+import { createMemoryFile, memoryFileBytes, readMemoryFile } from "../process/memory-file.ts";
 import type { Notifier } from "../process/sd-notify.ts";
 import { errnoReader, mapArena } from "../sys/ffi.ts";
 import {
@@ -37,12 +38,12 @@ export const STORED_RELAYS_NAME = "relays";
  */
 export const RELAY_BATCH_FORMAT = 1;
 
-const FDS_MAX = 253;
+/** Descriptors in one message (SCM_MAX_FD). */
+export const FDS_MAX = 253;
 const SOCK_SEQPACKET = 5;
 const MSG_PEEK = 2;
 const MSG_CTRUNC = 8;
 const MSG_CMSG_CLOEXEC = 0x4000_0000;
-const MFD_CLOEXEC = 1;
 // Layout of the scratch memory: msghdr, iovec, the one-byte message, control data.
 const IOVEC_AT = 64;
 const BYTE_AT = 80;
@@ -98,13 +99,13 @@ export class FdPassing {
       return typeof relays === "string" ? [] : relays;
     });
     const isExact = (relay: MovedRelay): boolean => socketsOf(relay)[0]?.counters === undefined;
-    const seen = new Set<bigint>();
+    const seen = new Set<string>();
     const relays: MovedRelay[] = [];
     let lost = 0;
     // A socket may be in two batches: the agent was killed while replacing one, or it also wrote an
     // exact record when it stopped.
     for (const relay of [...all.filter(isExact), ...all.filter((one) => !isExact(one))]) {
-      const inode = fstatSync(socketsOf(relay)[0]?.fd ?? -1, { bigint: true }).ino;
+      const inode = readlinkSync(`/proc/self/fd/${socketsOf(relay)[0]?.fd}`);
       const now = seen.has(inode) ? "ended" : isExact(relay) ? relay : this.#catchUp(relay);
       seen.add(inode);
       if (now === "ended") this.release(relay);
@@ -126,31 +127,44 @@ export class FdPassing {
    */
   send(fd: number, relays: readonly MovedRelay[]): "sent" | "full" | "failed" {
     const sockets = relays.flatMap(socketsOf).map((socket) => socket.fd);
-    const file = this.#fileOf(piecesOf(relays));
+    const file = this.createFile(STORED_RELAYS_NAME, piecesOf(relays));
     if (file === undefined) return "failed";
-    const fds = [file, ...sockets];
-    this.#prepare(fds.length);
-    const head = [CONTROL_HEAD_BYTES + 4 * fds.length, 0, SOL_SOCKET, SCM_RIGHTS];
-    this.#words(CONTROL_AT).set([...head, ...fds]);
-    const sent = this.#libc.sendmsg(fd, this.#address(0), MSG_DONTWAIT | MSG_NOSIGNAL);
-    const outcome = sent > 0 ? "sent" : this.#errno() === EAGAIN ? "full" : "failed";
+    const outcome = this.sendDescriptors(fd, [file, ...sockets]);
     this.close(file);
     return outcome;
   }
 
+  /** Sends one message with 0 to FDS_MAX descriptors. Their flags do not change. */
+  sendDescriptors(fd: number, fds: readonly number[]): "sent" | "full" | "failed" {
+    this.#prepare(fds.length);
+    const head = [CONTROL_HEAD_BYTES + 4 * fds.length, 0, SOL_SOCKET, SCM_RIGHTS];
+    this.#words(CONTROL_AT).set([...head, ...fds]);
+    const sent = this.#libc.sendmsg(fd, this.#address(0), MSG_DONTWAIT | MSG_NOSIGNAL);
+    return sent > 0 ? "sent" : this.#errno() === EAGAIN ? "full" : "failed";
+  }
+
   /** Receives the next batch. An unreadable batch yields no relays, and its sockets are reset. */
   receive(fd: number): MovedRelay[] | "empty" | "closed" {
+    const message = this.receiveDescriptors(fd);
+    if (typeof message === "string") return message;
+    const [file, ...sockets] = message.fds;
+    const relays = file !== undefined && message.isWhole ? parseBatch(file, sockets) : undefined;
+    if (file !== undefined) this.close(file);
+    if (relays === undefined) for (const socket of sockets) this.#reset(socket);
+    return relays ?? [];
+  }
+
+  /** Receives one message without waiting. Its descriptors have close-on-exec. */
+  receiveDescriptors(
+    fd: number,
+  ): { readonly fds: readonly number[]; readonly isWhole: boolean } | "empty" | "closed" {
     this.#prepare(FDS_MAX);
     const got = this.#libc.recvmsg(fd, this.#address(0), MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
     if (got <= 0) return got < 0 && this.#errno() === EAGAIN ? "empty" : "closed";
     const isWhole = ((this.#words(0)[12] as number) & MSG_CTRUNC) === 0;
     const control = this.#words(CONTROL_AT);
     const count = Math.max(0, ((control[0] as number) - CONTROL_HEAD_BYTES) / 4);
-    const [file, ...sockets] = control.slice(4, 4 + count);
-    const relays = file !== undefined && isWhole ? parseBatch(file, sockets) : undefined;
-    if (file !== undefined) this.close(file);
-    if (relays === undefined) for (const socket of sockets) this.#reset(socket);
-    return relays ?? [];
+    return { fds: [...control.subarray(4, 4 + count)], isWhole };
   }
 
   /** Whether the reader of a mailbox is still open. `fd` is the writer's end. */
@@ -200,18 +214,10 @@ export class FdPassing {
     return { reader, writer };
   }
 
-  #fileOf(pieces: readonly Uint8Array[]): number | undefined {
-    this.#scratch.arena.bytes.set(Buffer.from(`${STORED_RELAYS_NAME}\0`), this.#scratch.at);
-    const file = moreLibc().memfd_create(this.#address(0), MFD_CLOEXEC);
-    if (file < 0) return undefined;
-    try {
-      for (const piece of pieces)
-        for (let at = 0; at < piece.length; ) at += writeSync(file, piece, at, piece.length - at);
-      return file;
-    } catch {
-      this.close(file); // out of memory: the caller reports it
-      return undefined;
-    }
+  /** As createMemoryFile(). `name` appears in /proc/PID/fd. */
+  createFile(name: string, pieces: readonly Uint8Array[]): number | undefined {
+    this.#scratch.arena.bytes.set(Buffer.from(`${name}\0`), this.#scratch.at);
+    return createMemoryFile(this.#address(0), pieces);
   }
 
   /** struct msghdr in 64-bit words, low half first: name, namelen, iov, iovlen, control, controllen, flags. */
@@ -263,12 +269,12 @@ function piecesOf(relays: readonly MovedRelay[]): readonly Uint8Array[] {
  * records.
  */
 function parseBatch(file: number, sockets: readonly number[]): MovedRelay[] | undefined {
-  const { size } = fstatSync(file);
+  const size = memoryFileBytes(file);
   let offset = 0;
   const read = (length: number): Uint8Array => {
     if (offset + length > size) throw new Error("the file is too short");
-    const bytes = new Uint8Array(length);
-    if (length > 0) offset += readSync(file, bytes, 0, length, offset);
+    const bytes = readMemoryFile(file, offset, length);
+    offset += length;
     return bytes;
   };
   const side = (one: WrittenSide): MovedSide => ({

@@ -45,6 +45,7 @@ export const serverDaemon = (lab: Lab, more: () => readonly string[]): Daemon =>
     const address = addressOf(hostNamed(SERVER_HOST));
     const listen = IS_ROOTLESS ? ["--listen", `${address}:${SERVER_PORT}`] : [];
     const command = lab.meshctl(
+      hostNamed(SERVER_HOST),
       "server",
       "--state-dir",
       state,
@@ -73,7 +74,7 @@ export async function tryToJoin(
   directory: string,
 ): Promise<Finished> {
   const state = await privateDirectory(`${RUN_DIRECTORY}/${host.name}/${directory}`, UID.agent);
-  const command = lab.meshctl("join", "-", "--no-check", "--state-dir", state);
+  const command = lab.meshctl(host, "join", "-", "--no-check", "--state-dir", state);
   return lab.run(namespaceOf(host), command, { uid: UID.agent, input: token });
 }
 
@@ -83,6 +84,7 @@ export const agentDaemon = (lab: Lab, host: DemoHost, more: () => readonly strin
     lab.spawn(
       namespaceOf(host),
       lab.meshctl(
+        host,
         "agent",
         "--state-dir",
         stateOf(host),

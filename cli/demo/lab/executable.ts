@@ -2,11 +2,5 @@
 // machine, so it also interprets the bookstore's scripts (BUN_BE_BUN) and runs the demo's helpers
 // (`meshctl demo part NAME`).
 
-/** Arguments that start meshctl: the compiled executable alone, or the runtime with the source file. */
-export function meshctlCommand(): readonly string[] {
-  const [, script = ""] = process.argv;
-  return script.startsWith("/$bunfs/") ? [process.execPath] : [process.execPath, script];
-}
-
 /** Environment that makes the executable run a script file like a plain runtime. */
 export const SCRIPT_ENVIRONMENT = { BUN_BE_BUN: "1" };

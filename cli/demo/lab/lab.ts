@@ -28,7 +28,7 @@ import {
   RUN_DIRECTORY,
 } from "../parts/layout.ts";
 import { IS_ROOTLESS } from "../parts/privileges.ts";
-import { copyBundle, DENO_COMMAND, DENO_IN_HOST, type DenoMesh } from "./deno.ts";
+import { DENO_IN_HOST, type DenoMesh, denoCommand, installScript } from "./deno.ts";
 import { run, runOrThrow } from "./shell.ts";
 
 /**
@@ -69,8 +69,12 @@ export class Lab {
   }
 
   /** The command that runs meshctl for the mesh inside a host. */
-  meshctl(...args: readonly string[]): readonly string[] {
-    return this.#deno === undefined ? this.demoExecutable(...args) : [...DENO_COMMAND, ...args];
+  meshctl(host: DemoHost, ...args: readonly string[]): readonly string[] {
+    return this.usesDeno(host) ? [...denoCommand(), ...args] : this.demoExecutable(...args);
+  }
+
+  usesDeno({ name }: DemoHost): boolean {
+    return this.#deno?.hosts.includes(name) === true;
   }
 
   /** The command that runs the demo's own executable inside a host. */
@@ -93,7 +97,7 @@ export class Lab {
     if (IS_ROOTLESS) return this.#linkExecutables();
     for (const file of [EXECUTABLE_IN_HOST, CONSUL_IN_HOST, DENO_IN_HOST])
       writeFileSync(file, "", { mode: 0o755 });
-    if (this.#deno !== undefined) copyBundle(this.#deno);
+    if (this.#deno !== undefined) installScript();
     for (const host of HOSTS) writeEtc(host);
     await runOrThrow(["sh", "-e"], { input: networkScript() });
     await Promise.all([ROUTER, ...HOSTS.map(namespaceOf)].map((name) => this.#hold(name)));
@@ -104,7 +108,7 @@ export class Lab {
     symlinkSync(resolvePath(this.#meshctl[0] ?? ""), EXECUTABLE_IN_HOST);
     if (this.#deno === undefined) return;
     symlinkSync(resolvePath(this.#deno.runtime), DENO_IN_HOST);
-    copyBundle(this.#deno);
+    installScript();
   }
 
   /**
@@ -183,6 +187,7 @@ export class Lab {
    * the old file.
    */
   async replaceExecutable(): Promise<void> {
+    if (this.#deno !== undefined) installScript();
     const file = `${RUN_DIRECTORY}/bin/meshctl.replaced`;
     await runOrThrow(["cp", "--reflink=auto", this.#meshctl[0] ?? "", file]);
     await Promise.all(

@@ -1,10 +1,11 @@
 // Compares a whole mesh under Deno with the executable, in turns. Config server, agents and commands
-// run from the Deno bundle (`bun build.ts --runtime deno`).
-import { rmSync } from "node:fs";
-import { makeLauncher } from "../../deno/launcher.ts";
+// run from the script for Deno (`bun build.ts --runtime deno`).
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { copyDenoScript } from "../../support/base/deno-script.ts";
 import { Lab } from "../lab.ts";
 import { memoryOf } from "../measure.ts";
-import { AGENT_UID, SERVER_UID } from "../mesh.ts";
 import type { Row } from "../table.ts";
 import { startCase } from "../targets/agent-cases.ts";
 import { redisCase } from "../targets/database-cases.ts";
@@ -16,12 +17,9 @@ import type { Pace } from "./load-cases.ts";
 
 /** Replaces the lab with one whose baseline is the executable. Its rows have no targets. */
 export async function denoCase({ mesh }: Lab, { rounds, ...rest }: Pace): Promise<Row[]> {
-  const deno = process.env["IRONMESH_DENO"];
-  if (deno === undefined)
-    throw new Error("no Deno: `IRONMESH_DENO=$(bash .ci/deno)` names one, as `npm run bench` does");
-  const launcher = makeLauncher(deno, [0, AGENT_UID, SERVER_UID]);
+  const directory = mkdtempSync(join(tmpdir(), "ironmesh-deno-"));
   try {
-    const lab = await Lab.up(launcher.path, () => mesh.executable);
+    const lab = await Lab.up(copyDenoScript(directory), () => mesh.executable);
     const pace = { ...rest, rounds: Math.min(rounds, 3), isBrief: true };
     const meshes = await lab.meshes();
     await settle();
@@ -38,6 +36,6 @@ export async function denoCase({ mesh }: Lab, { rounds, ...rest }: Pace): Promis
     ];
     return rows.map(({ must: _, goal: __, ...row }) => ({ ...row, peerName: "Bun" }));
   } finally {
-    rmSync(launcher.directory, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   }
 }

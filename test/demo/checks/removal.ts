@@ -101,7 +101,7 @@ async function agentsOn(): Promise<readonly string[]> {
 /** Runs meshctl as root on south. */
 async function meshctl({ demo: { lab } }: CheckContext, ...args: readonly string[]): Promise<void> {
   const pathFlags = ["--state-dir", stateOf(south), "--admin-socket", adminSocketOf(south)];
-  const command = lab.meshctl(...args, ...pathFlags);
+  const command = lab.meshctl(south, ...args, ...pathFlags);
   const { code, stdout, stderr } = await lab.run(namespaceOf(south), command, { uid: 0 });
   assertThat(code === 0, () => `meshctl ${args.join(" ")}: ${stderr || stdout}`);
 }

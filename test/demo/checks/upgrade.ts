@@ -1,8 +1,10 @@
 // Step 10: upgrades every agent in place, one at a time, under load. No request may fail. The old
 // processes finish their connections and exit.
+import { spawnSync } from "node:child_process";
 import { statSync } from "node:fs";
 import { adminSocketOf, agentStatus, isAgentReady } from "../../../cli/demo/lab/agents.ts";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
+import { SCRIPT_IN_HOST } from "../../../cli/demo/lab/deno.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
 import { untilWholePage } from "../../../cli/demo/lab/whole-page.ts";
 import { type DemoHost, HOSTS, hostOf, namespaceOf, UID } from "../../../cli/demo/parts/layout.ts";
@@ -98,13 +100,14 @@ async function upgradeAll(context: CheckContext, old: number[]): Promise<string>
 /** Returns the old process's pid. */
 async function upgradeOne({ demo }: CheckContext, host: DemoHost): Promise<number> {
   const before = await agentStatus(host);
-  const command = demo.lab.meshctl("upgrade", "--admin", adminSocketOf(host));
+  const command = demo.lab.meshctl(host, "upgrade", "--admin", adminSocketOf(host));
   const ran = await demo.lab.run(namespaceOf(host), command, { uid: UID.agent, timeoutMs: 60_000 });
   assertThat(ran.code === 0, () => `meshctl upgrade on ${host.name}: ${ran.stderr}`);
   const after = await agentStatus(host);
   if (before === undefined || after === undefined)
     throw new Error(`the agent on ${host.name} does not respond`);
   assertThat(after.pid !== before.pid, () => `${host.name} still has process ${before.pid}`);
+  const fileOf = demo.lab.usesDeno(host) ? scriptOf : executableOf;
   assertThat(
     fileOf(after.pid) !== fileOf(before.pid),
     () => `${host.name} runs the old executable in its new process`,
@@ -122,9 +125,15 @@ async function upgradeOne({ demo }: CheckContext, host: DemoHost): Promise<numbe
 }
 
 /** Device and inode of a process's executable. */
-function fileOf(pid: number): string {
+function executableOf(pid: number): string {
   const { dev, ino } = statSync(`/proc/${pid}/exe`);
   return `${dev} ${ino}`;
+}
+
+/** The script that a process under Deno holds open. The path of a replaced one ends in "(deleted)". */
+function scriptOf(pid: number): string {
+  const args = [`/proc/${pid}/fd`, "-lname", `${SCRIPT_IN_HOST}*`, "-printf", "%l"];
+  return spawnSync("find", args, { encoding: "utf8" }).stdout;
 }
 
 /** Polls an agent's admin socket and counts failures. */

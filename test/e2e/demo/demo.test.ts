@@ -11,6 +11,8 @@ const TIMEOUT_MS = 500_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
 /** The fast tier has time only for the first five steps. Steps 6 and 12 have tests of their own. */
 const STEPS = STEP_NUMBERS.filter((n) => n <= 5 || (isFull && n !== 6 && n !== 12));
+/** In the full tier, three of the five agents and the server run under Deno. */
+const RUNTIME = isFull ? "mixed" : "bun";
 setDefaultTimeout(TIMEOUT_MS + 10_000);
 const missing = await missingRequirements();
 if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm run build\`.`);
@@ -21,7 +23,7 @@ test.skipIf(missing.length > 0)(
   () => {
     const { status, stdout, stderr } = spawnSync(
       process.execPath,
-      [CHECK, "--part", STEPS.join()],
+      [CHECK, "--part", STEPS.join(), "--runtime", RUNTIME],
       {
         encoding: "utf8",
         timeout: TIMEOUT_MS,

@@ -78,7 +78,12 @@ export class FaultLab {
     this.#clocks = new WrongClocks(mesh.hosts.directory);
   }
 
-  static async up(backend: "nft" | "iptables", certificateSeconds = 30): Promise<FaultLab> {
+  /** The agent on `denoHost` runs under Deno. */
+  static async up(
+    backend: "nft" | "iptables",
+    certificateSeconds = 30,
+    denoHost?: Member,
+  ): Promise<FaultLab> {
     const mesh = await Mesh.up(
       [],
       ["--redirect", backend, "--drain-seconds", "2"],
@@ -94,6 +99,7 @@ export class FaultLab {
     );
     const lab = new FaultLab(mesh);
     await mesh.apply(RESOURCES);
+    if (denoHost !== undefined) mesh.useDeno(denoHost);
     for (const target of ["server", ...MEMBERS] as const) {
       await mesh.kill(target);
       lab.start(target);

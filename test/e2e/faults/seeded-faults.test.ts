@@ -107,11 +107,13 @@ async function withHistory(
 }
 
 const backendOf = (seed: number) => (seed % 2 === 0 ? "nft" : "iptables");
+/** One of the two agents runs under Deno, except with every third seed. */
+const denoHostOf = (seed: number) => ([undefined, "a", "b"] as const)[seed % 3];
 const seeds = Array.from({ length: SEEDS }, (_, i) => FIRST_SEED + i);
 
 for (const seed of seeds)
   test(`no wrong response, repeated POST, plaintext or denied call under faults, and all calls pass afterwards (SEED=${seed})`, async () => {
-    const lab = await FaultLab.up(backendOf(seed));
+    const lab = await FaultLab.up(backendOf(seed), undefined, denoHostOf(seed));
     await withHistory(lab, seed, (history) => runSeed(lab, seed, history)).finally(() =>
       lab.down(),
     );

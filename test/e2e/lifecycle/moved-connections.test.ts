@@ -2,8 +2,10 @@
 // processes exit without waiting for them. Restarts and kills need systemd: see
 // test/vm/sessions.test.ts.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { readdirSync, writeFileSync } from "node:fs";
+import { readdirSync, readlinkSync, writeFileSync } from "node:fs";
+import { copyAtomicSync } from "../../../agent/io/atomic-file.ts";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
+import { copyDenoScript } from "../../support/base/deno-script.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
 import type { HoldJob } from "../programs/held-connections.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
@@ -65,8 +67,20 @@ test.skipIf(!can)(
         PATIENCE_MS,
       );
     }
-    for (const hosts of [["a"], ["b"], ["a", "b"]] as const) {
+    const [bun, deno] = ["dist/meshctl", copyDenoScript(mesh.hosts.publicDir.directory)];
+    // Each runtime hands over to itself and to the other one.
+    const rounds = [
+      [bun, "a"],
+      [deno, "b"],
+      [deno, "a", "b"],
+      [bun, "a", "b"],
+    ] as const;
+    for (const [build, ...hosts] of rounds) {
+      copyAtomicSync(build, mesh.executable ?? "", 0o755);
       const old = await Promise.all(hosts.map(upgrade));
+      expect(readlinkSync(`/proc/${pids.at(-1)}/exe`)).toEndWith(
+        build === bun ? "/meshctl" : "/deno",
+      );
       await eventually("the old processes exit", () => !old.some(isRunning), PATIENCE_MS);
     }
     const resumed = () => mesh.metric("a", "ironmesh_connections_resumed_total");

@@ -16,8 +16,6 @@ import { HELD_STREAMS, StreamHolder } from "../support/stream-holder.ts";
 import { ON_CONSUL, startConsul, startSecondServer } from "../support/two-servers.ts";
 
 const can = await canRun("a root rotation");
-/** Deno has no encrypted UDP, and no upgrade in place. It runs `meshctl ca` as the server's user. */
-const isDeno = process.env["IRONMESH_TEST_RUNTIME"] === "deno";
 let mesh: Mesh;
 let holders = 0;
 let calls: Record<string, () => Promise<void>>;
@@ -42,9 +40,7 @@ async function up(isOnConsul: boolean): Promise<void> {
     "serviceAccount: backend",
     "serviceAccount: calls",
   );
-  await mesh.apply(
-    grpc + (isDeno ? "" : peerWorkload("logs", UID.datagrams, 514, DATAGRAMS.echo, "UDP")),
-  );
+  await mesh.apply(grpc + peerWorkload("logs", UID.datagrams, 514, DATAGRAMS.echo, "UDP"));
   await eventually("the gRPC server starts", () => mesh.log("grpc").includes("serving"), 30_000);
   const tcp = {
     host: (await mesh.vipOf("raw.default.mesh")).vip4,
@@ -56,17 +52,15 @@ async function up(isOnConsul: boolean): Promise<void> {
     http: async () => expect((await mesh.curl("http://web/")).code).toBe("200"),
     tcp: async () => expect((await client.run((kit, o) => kit.converse(o), tcp)).text).toBe("3\n"),
   };
-  if (!isDeno) {
-    const udp = {
-      host: (await mesh.vipOf("logs.default.mesh")).vip4,
-      port: 514,
-      sizes: [64],
-      socket: "flow",
-      withinMs: 10_000,
-    };
-    calls["udp"] = async () =>
-      expect(await client.run((kit, o) => kit.datagrams(o), udp)).toEqual([64]);
-  }
+  const udp = {
+    host: (await mesh.vipOf("logs.default.mesh")).vip4,
+    port: 514,
+    sizes: [64],
+    socket: "flow",
+    withinMs: 10_000,
+  };
+  calls["udp"] = async () =>
+    expect(await client.run((kit, o) => kit.datagrams(o), udp)).toEqual([64]);
   await untilCallsSucceed();
 }
 
@@ -128,7 +122,7 @@ const rotate = (...words: string[]) =>
   mesh.hosts.run(
     "c",
     [mesh.executable ?? "", "ca", "rotate", ...words, "--state-dir", mesh.stateOf("server")],
-    { uid: isDeno ? UID.server : 0 },
+    { uid: 0 },
     170_000,
   );
 const restart = () => mesh.kill("server").then(() => void mesh.startServer());
@@ -237,8 +231,7 @@ describe.skipIf(!can)("on SQLite", () => {
 
   test("--compromised cuts open connections, also of old processes, and hosts recover", async () => {
     const [holder, oldKey] = [await holdStreams(), mesh.clientKey()];
-    if (!isDeno)
-      for (const host of ["a", "b"] as const) expect((await mesh.upgrade(host)).code).toBe(0);
+    for (const host of ["a", "b"] as const) expect((await mesh.upgrade(host)).code).toBe(0);
     await holder.expectAlive();
     expect(await isAccepted(oldKey, false)).toBe(true);
     expect(await rotate("--compromised", "--built-in")).toMatchObject({ code: 0 });
@@ -270,7 +263,7 @@ describe.skipIf(!can)("on Consul", () => {
     const before = read("server", "ca-sha256");
     const renew = () => Promise.all([once(second, "exit"), second.kill("SIGKILL")]);
     await underLoad(async () => {
-      if (!isDeno) expect((await mesh.upgrade("a")).code).toBe(0); // the streams stay in an old process
+      expect((await mesh.upgrade("a")).code).toBe(0); // the streams stay in an old process
       expect(await rotateWith({ distribute: restart, renew, retire: restart })).toMatchObject({
         code: 0,
       });

@@ -21,9 +21,7 @@ spec:
   process: { uid: ${UID.datagrams} }
   services: [{ name: feed, ports: [{ port: ${DATAGRAMS.echo}, protocol: UDP }] }]`;
 const [CLIENT, HOST] = ["client", "host.a"];
-/** Deno has no UDP inside the mesh. */
-const UDP = process.env["IRONMESH_TEST_RUNTIME"] === "deno" ? [] : ["udp"];
-const ALL = ["http1", "http2", "tcp", "tunnel", ...UDP];
+const ALL = ["http1", "http2", "tcp", "tunnel", "udp"];
 const WRONG = `uid: ${UID.outside}`;
 let mesh: Mesh;
 let app: () => Promise<Usage>;
@@ -45,7 +43,7 @@ spec: { hosts: [a], serviceAccount: client, process: { ${selector} } }`);
 }
 
 async function hold(program: string, uid: number, log: string, cgroup?: string) {
-  const child = mesh.hosts.spawn("a", ["node", program, ...UDP], { uid, log });
+  const child = mesh.hosts.spawn("a", ["node", program, "udp"], { uid, log });
   const lines = () => mesh.log(log).split("\n").slice(0, -1);
   await eventually(`${log} starts`, () => lines().length > 0);
   if (cgroup !== undefined) writeFileSync(`${cgroup}/cgroup.procs`, `${child.pid}`);

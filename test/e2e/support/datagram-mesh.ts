@@ -45,8 +45,11 @@ export class DatagramMesh {
   static async up(
     backend: "iptables" | "nft",
     addresses?: Readonly<Record<Member, string>>,
+    denoHost?: Member,
   ): Promise<DatagramMesh> {
-    const mesh = await Mesh.up([], ["--redirect", backend], [], addresses);
+    const mesh = await Mesh.up([], ["--redirect", backend], [], addresses, async (_, created) => {
+      if (denoHost !== undefined) created.useDeno(denoHost);
+    });
     try {
       return new DatagramMesh(await setUp(mesh));
     } catch (cause) {

@@ -15,6 +15,7 @@ import {
 import { resolve } from "node:path";
 import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/session/admin.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import { copyDenoScript } from "../../support/base/deno-script.ts";
 import { ADDRESS, type As, eventually, type HostName, Hosts } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import type { HboneJob, HboneOutcome } from "../programs/hbone-client.ts";
@@ -43,6 +44,8 @@ export class Mesh {
   readonly hosts: Hosts;
   readonly #meshctl: readonly string[];
   readonly #agents = new Map<Member, ChildProcess>();
+  /** Replaces #meshctl for the agents of these hosts. */
+  readonly #agentCommands = new Map<Member, readonly string[]>();
   readonly #agentArgs: AgentArgs;
   readonly #serverArgs: readonly string[];
   readonly #addresses: Addresses | undefined;
@@ -138,9 +141,15 @@ export class Mesh {
     return this.#server;
   }
 
+  /** Runs this host's agent under Deno from its next start on. */
+  useDeno(host: Member): void {
+    this.#agentCommands.set(host, [copyDenoScript(this.hosts.publicDir.directory)]);
+  }
+
   startAgent(host: Member, env: As["env"] = {}): ChildProcess {
     const args = ["--workers", "4", "--access-log", "on", ...this.#agentArgs[host]];
-    const command = [...this.#meshctl, "agent", ...this.#filesOf(host), ...args];
+    const meshctl = this.#agentCommands.get(host) ?? this.#meshctl;
+    const command = [...meshctl, "agent", ...this.#filesOf(host), ...args];
     const all = { IRONMESH_POISON: "1", ...env };
     const as = { uid: UID.agent, capabilities: CAPABILITIES, env: all };
     const child = this.hosts.spawn(host, command, { ...as, log: `agent-${host}` });

@@ -5,8 +5,6 @@ import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("UDP socket behavior"));
-/** Deno has no UDP inside the mesh. */
-const HAS_MESH_UDP = process.env["IRONMESH_TEST_RUNTIME"] !== "deno";
 const PORT = {
   member: 5301,
   external: 5302,
@@ -41,11 +39,10 @@ describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (fa
     }
     await mesh.meshctl("grant", "add", "a", "default/edge");
     await mesh.apply(resources(address.c));
-    if (HAS_MESH_UDP)
-      await eventually(
-        "the gateway serves",
-        async () => typeof (await run("c", "observe", address.a, PORT.gateway)) === "object",
-      );
+    await eventually(
+      "the gateway serves",
+      async () => typeof (await run("c", "observe", address.a, PORT.gateway)) === "object",
+    );
   });
   afterAll(() => mesh?.down());
 
@@ -67,7 +64,7 @@ describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (fa
       ["b", address.b, PORT.member],
       ["c", address.a, PORT.gateway],
     ] as const;
-    for (const path of HAS_MESH_UDP ? [...plain, ...encrypted] : plain)
+    for (const path of [...plain, ...encrypted])
       expect([path, await run(path[0], "observe", path[1], path[2])]).toEqual([path, direct]);
   });
 

@@ -9,13 +9,16 @@ import { DatagramMesh } from "../support/datagram-mesh.ts";
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("datagrams"));
 
+/** Each runtime is the dialler once, and the acceptor once. */
+const DENO_HOST = { nft: "a", iptables: "b" } as const;
+
 for (const backend of can ? (["nft", "iptables"] as const) : [])
   describe(`UDP flows with the ${backend} redirect`, () => {
     let on: DatagramMesh;
     /** Pids of upgraded agents, which are not children of this process. */
     const pids: number[] = [];
     beforeAll(async () => {
-      on = await DatagramMesh.up(backend);
+      on = await DatagramMesh.up(backend, undefined, DENO_HOST[backend]);
       await on.untilEchoed(on.client);
     });
     afterAll(async () => {

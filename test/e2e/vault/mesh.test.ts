@@ -122,7 +122,7 @@ describe.skipIf(!can)("a mesh with Vault", () => {
       );
       const state = ["--config", config, "--state-dir", mesh.stateOf("server")];
       const command = [mesh.executable ?? "", "ca", "rotate", "--vault", ...state];
-      const as = { uid: UID.server }; // Deno cannot switch from root to the server's user
+      const as = { uid: 0 };
       expect(await mesh.hosts.run("c", command, as, 120_000)).toMatchObject({ code: 0 });
       expect(await warnings()).toEqual([false, false, false]);
     });

@@ -2,6 +2,7 @@
 // runtime for test apps.
 import { chmodSync, copyFileSync, mkdirSync } from "node:fs";
 import { dirname } from "node:path";
+import { DENO_SCRIPT, requireDeno } from "../../support/base/deno-script.ts";
 import { eventually } from "../../support/hosts/hosts.ts";
 import type { Machine } from "./machine.ts";
 
@@ -31,6 +32,12 @@ export function shareRuntime(machine: Machine, inside = RUNTIME, from = process.
   chmodSync(machine.path(inside), 0o755);
 }
 
+/** Installs Deno, and returns the path of the meshctl that uses it. */
+export function shareDeno(machine: Machine): string {
+  shareRuntime(machine, "usr/bin/deno", requireDeno());
+  return DENO_SCRIPT;
+}
+
 const SLOW_NETWORK = `[Unit]\nDefaultDependencies=no\nBefore=network-online.target\n[Service]\nType=oneshot\nExecStart=sleep 300\n[Install]\nWantedBy=network-online.target\n`;
 /** Delays network-online.target for minutes at each boot, as on a host with an unused interface. */
 export async function slowNetwork(machine: Machine): Promise<void> {
@@ -42,8 +49,8 @@ export async function slowNetwork(machine: Machine): Promise<void> {
  * Installs the server with `meshctl server install`. Resolves when an operator is logged in on the
  * machine.
  */
-export async function installServer(machine: Machine): Promise<void> {
-  shareRuntime(machine, "/root/meshctl", "dist/meshctl");
+export async function installServer(machine: Machine, meshctl = "dist/meshctl"): Promise<void> {
+  shareRuntime(machine, "/root/meshctl", meshctl);
   const { code, stderr } = await machine.exec("/root/meshctl", "server", "install");
   const login = /^ +(meshctl login .*)$/m.exec(stderr)?.[1];
   if (code !== 0 || login === undefined) throw new Error(`the server is not installed: ${stderr}`);

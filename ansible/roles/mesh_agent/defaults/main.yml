@@ -1,5 +1,6 @@
 ---
 mesh_agent_binary: "{{ mesh_binary | default('') }}"
+mesh_agent_deno: "{{ mesh_deno | default('') }}"
 mesh_agent_hold_upgrades: false
 mesh_agent_options: []
 mesh_agent_host: "{{ inventory_hostname }}"

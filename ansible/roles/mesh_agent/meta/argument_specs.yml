@@ -6,6 +6,9 @@ argument_specs:
       mesh_agent_binary:
         type: path
         description: The executable meshctl on the control node. Defaults to mesh_binary. Required unless mesh_package is set.
+      mesh_agent_deno:
+        type: path
+        description: Deno's executable on the control node, if the binary is meshctl-deno and the host lacks Deno. Defaults to mesh_deno.
       mesh_agent_hold_upgrades:
         type: bool
         default: false

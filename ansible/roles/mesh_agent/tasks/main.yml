@@ -69,6 +69,17 @@
     name: ironmesh.mesh.mesh_package
   when: mesh_agent_is_packaged
 
+- name: Install Deno
+  ansible.builtin.copy:
+    src: "{{ mesh_agent_deno }}"
+    dest: /usr/local/bin/deno
+    owner: root
+    group: root
+    mode: "0755"
+    validate: sh -c 'chmod 0700 "$0" && "$0" --version >/dev/null' %s
+  when: mesh_agent_deno | length > 0
+  notify: Restart the agent
+
 - name: Install the executable
   ansible.builtin.copy:
     src: "{{ mesh_agent_binary }}"
@@ -82,11 +93,14 @@
   notify: Restart the agent
 
 # On a host that also runs a config server, the role mesh_server has already replaced the executable.
+# Under Deno, meshctl is an open file of the process.
 - name: Check whether the agent runs a replaced executable
   ansible.builtin.shell:
-    cmd: readlink "/proc/$(systemctl show --property MainPID --value ironmesh-agent.service)/exe"
+    cmd: >-
+      cd "/proc/$(systemctl show --property MainPID --value ironmesh-agent.service)"
+      && find exe fd -lname '/usr/local/bin/* (deleted)'
   register: mesh_agent_running
-  changed_when: mesh_agent_running.stdout == '/usr/local/bin/meshctl (deleted)'
+  changed_when: mesh_agent_running.stdout | length > 0
   failed_when: false
   check_mode: false
   when: not mesh_agent_is_packaged

@@ -1,5 +1,6 @@
 ---
 mesh_server_binary: "{{ mesh_binary | default('') }}"
+mesh_server_deno: "{{ mesh_deno | default('') }}"
 mesh_server_options: []
 mesh_server_plugin_files: ""
 mesh_server_cacerts: ""

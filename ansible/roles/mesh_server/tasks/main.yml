@@ -33,6 +33,17 @@
     name: ironmesh.mesh.mesh_package
   when: mesh_server_is_packaged
 
+- name: Install Deno
+  ansible.builtin.copy:
+    src: "{{ mesh_server_deno }}"
+    dest: /usr/local/bin/deno
+    owner: root
+    group: root
+    mode: "0755"
+    validate: sh -c 'chmod 0700 "$0" && "$0" --version >/dev/null' %s
+  when: mesh_server_deno | length > 0
+  notify: Restart the server
+
 - name: Install the executable
   ansible.builtin.copy:
     src: "{{ mesh_server_binary }}"

@@ -1,0 +1,19 @@
+// Neither process sets O_NONBLOCK again, so a flag that was cleared at any time would stay cleared.
+import { expect, test } from "bun:test";
+import { spawnSync } from "node:child_process";
+import { deno } from "./deno.ts";
+
+const RUNTIMES = deno === undefined ? {} : { Bun: [process.execPath], Deno: [deno, "run", "-A"] };
+
+for (const [name, [program = "", ...args]] of Object.entries(RUNTIMES))
+  test(`under ${name}, 600 sockets reach a successor and never become blocking`, () => {
+    const { stdout, stderr } = spawnSync(
+      program,
+      [...args, "test/deno/successor-program.ts", "600"],
+      {
+        encoding: "utf8",
+        env: { ...process.env, DENO_DIR: "/dev/null" },
+      },
+    );
+    expect(stdout + stderr).toBe("child 600\nparent 600 false true\n");
+  });
