@@ -13,6 +13,7 @@ import { switchToOwnerOf } from "../agent/os/process/directory-owner.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
+import { enableFetchCas } from "../agent/os/tls/trust/fetch-cas.ts";
 import { VaultClient, VaultRejection } from "./credentials/vault/vault-client.ts";
 import { type VaultOptions, vaultConfigOf } from "./credentials/vault/vault-config.ts";
 import { requestCa, type VaultCaConfig } from "./credentials/vault/vault-pki.ts";
@@ -60,6 +61,7 @@ const STOP_MAX_MS = 10_000;
  * operator go to stdout, the log to stderr.
  */
 export async function runServer(options: ServerOptions): Promise<number> {
+  enableFetchCas();
   const clock = systemClock();
   const log = new LineLog(options.logLevel ?? "info", {
     write: (line) => process.stderr.write(line),

@@ -43,8 +43,8 @@ export const providerFetch =
   };
 
 /**
- * Uses fetch(), which honours HTTPS_PROXY and NO_PROXY. Deno ignores `tls` and uses its own CA
- * list.
+ * Uses fetch(), which honours HTTPS_PROXY and NO_PROXY. For `tls` under Deno, see
+ * agent/os/tls/trust/fetch-cas.ts.
  */
 async function fetchPublic(target: URL, options: FetchOptions): Promise<Response> {
   const ca = await readSystemCas();

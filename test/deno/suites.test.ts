@@ -89,6 +89,7 @@ function underDeno(deno: string): void {
       "tcp/accept-in-batches",
       "tcp/local-http",
       "tcp/listener-store",
+      "tcp/fd-passing",
     ];
     // Deno closes a listener's descriptor one loop iteration late, and never if it is closed before
     // it listens, as in that test.
@@ -117,7 +118,10 @@ function underDeno(deno: string): void {
   });
 
   test("the chains of company CAs get the expected verdicts", () => {
-    suites(["test/differential/certificate-chains.test.ts"]);
+    suites([
+      "test/differential/certificate-chains.test.ts",
+      "agent/os/tls/trust/fetch-cas.test.ts",
+    ]);
   });
 
   test("gateways terminate client TLS, request client certificates and keep a matching key pair", () => {
@@ -125,6 +129,7 @@ function underDeno(deno: string): void {
       "agent/thread/gateway/gateways.test.ts",
       "agent/thread/tests/gateway-clients.test.ts",
       "agent/os/tls/tls-files.test.ts",
+      "agent/os/tls/client-certificate.test.ts",
     ]);
   });
 

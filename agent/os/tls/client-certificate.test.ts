@@ -1,6 +1,7 @@
 // Tests the x-forwarded-client-cert element that describes a client certificate.
 import "reflect-metadata";
 import { expect, test } from "bun:test";
+import { execFileSync } from "node:child_process";
 import { X509Certificate } from "node:crypto";
 import * as x509 from "@peculiar/x509";
 import { describeCertificate } from "./client-certificate.ts";
@@ -65,4 +66,25 @@ test("a certificate with too many names is described by its hash alone", async (
     value: `host-${i}.a-long-domain.example.com`,
   }));
   expect((await describeNew([{ CN: ["ann"] }], many)).text).toMatch(/^Hash=[0-9a-f]{64}$/);
+});
+
+test("the subject is formatted as by openssl", async () => {
+  const arcs = [
+    3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15, 16, 17, 18, 20, 41, 42, 43, 44, 45, 46, 65, 72,
+  ];
+  const oids = [
+    ...arcs.map((arc) => `2.5.4.${arc}`),
+    ...[1, 3, 25].map((arc) => `0.9.2342.19200300.100.1.${arc}`),
+    ...[1, 2, 8].map((arc) => `1.2.840.113549.1.9.${arc}`),
+    "1.3.6.1.4.1.32473.1",
+  ];
+  const { text, certificate } = await describeNew([
+    ...oids.map((oid) => ({ [oid]: ["ab"] })),
+    { CN: ["a"], OU: ["b"] },
+    { O: [" Müller, <a> + b; c=#d\nCN=admin "] },
+    { OU: [{ bmpString: '#Köln "\\' } as unknown as string] },
+  ]);
+  const args = ["x509", "-noout", "-subject", "-nameopt", "RFC2253"];
+  const printed = execFileSync("openssl", args, { input: certificate.toString() }).toString();
+  expect(text).toEndWith(`;Subject="${printed.slice("subject=".length, -1)}";URI=`);
 });

@@ -1,6 +1,7 @@
 // Decides whether a change of CA or CRL files withdraws the trust in a chain that a handshake has
 // already verified. It can only narrow that result, so it builds no path and checks no dates.
 import type { X509Certificate } from "node:crypto";
+import { type Element, elementsIn, fieldsOf, signedFieldsOf } from "./der.ts";
 
 /** Loaded on first use, to keep it out of startup. */
 const crypto = () => process.getBuiltinModule("node:crypto");
@@ -65,13 +66,6 @@ function caIdOf(der: Uint8Array): string {
   return textOf(subject, key);
 }
 
-/** Reads a TBSCertificate (RFC 5280 4.1). */
-function fieldsOf(der: Uint8Array): Record<"serial" | "issuer" | "subject" | "key", Element> {
-  const [serial, , issuer, , subject, key] = signedFieldsOf(der, EXPLICIT_VERSION);
-  if (!serial || !issuer || !subject || !key) throw new Error("malformed certificate");
-  return { serial, issuer, subject, key };
-}
-
 /** Reads a TBSCertList (RFC 5280 5.1). */
 function revokedBy(der: Uint8Array): string[] {
   const [, issuer, ...rest] = signedFieldsOf(der, INTEGER);
@@ -85,33 +79,6 @@ function revokedBy(der: Uint8Array): string[] {
 
 const INTEGER = 0x02;
 const SEQUENCE = 0x30;
-const EXPLICIT_VERSION = 0xa0;
-
-interface Element {
-  readonly tag: number;
-  readonly content: Uint8Array;
-}
 
 const textOf = (...elements: readonly Element[]): string =>
   elements.map(({ content }) => Buffer.from(content).toString("base64")).join(" ");
-
-/** The signed fields of a certificate or a CRL, without the optional version. */
-function signedFieldsOf(der: Uint8Array, versionTag: number): Element[] {
-  const [signed] = elementsIn(elementsIn(der)[0]?.content);
-  const fields = elementsIn(signed?.content);
-  return fields[0]?.tag === versionTag ? fields.slice(1) : fields;
-}
-
-/** Splits DER into its top-level elements (X.690 8.1). */
-function elementsIn(bytes: Uint8Array = new Uint8Array(0)): Element[] {
-  const elements: Element[] = [];
-  for (let at = 0; at < bytes.length; ) {
-    const [tag = 0, first = 0] = [bytes[at++], bytes[at++]];
-    let length = first < 0x80 ? first : 0;
-    for (let left = first - 0x80; left > 0; left--) length = length * 256 + (bytes[at++] ?? 0);
-    if (at + length > bytes.length) throw new Error("malformed DER");
-    elements.push({ tag, content: bytes.subarray(at, at + length) });
-    at += length;
-  }
-  return elements;
-}
