@@ -1,7 +1,7 @@
 // Packs the bundle into one executable script for Deno (ADR 146). The file is both a shell script
 // and a JavaScript module:
 //
-//   #!/bin/sh
+//   #!/bin/bash -p
 //   ":" //; exec deno run "$0"     the shell ends here, and Deno sees a string and a comment
 //   await (startMain)(...)         the functions of deno-loader.ts, and the index of the modules
 //   //H4sI...                      the modules, each compressed, in base64
@@ -36,7 +36,8 @@ export function packScript(directory: string, entry: string): string {
   }
   const settings = JSON.stringify({ index, entry: SCRIPT_ROOT + entry });
   return [
-    "#!/bin/sh",
+    // dash leaks the script's descriptor if systemd passes many sockets. -p ignores BASH_ENV.
+    "#!/bin/bash -p",
     `":" //; ${SHELL}`,
     `await (${startMain})(import.meta.filename, ${settings}, ${serveModules}, ${startWorker});`,
     `//${Buffer.concat(modules).toString("base64")}`,
