@@ -146,6 +146,17 @@ function underDeno(): void {
     expect(suite("lifecycle/start-and-stop")).toBeGreaterThanOrEqual(5);
   });
 
+  test("the demo's check holds in its first five steps, with all hosts under Deno", () => {
+    const args = ["test/demo/main.ts", "--runtime", "deno", "--part", "1,2,3,4,5"];
+    const { status, stdout, stderr } = spawnSync(process.execPath, args, {
+      encoding: "utf8",
+      timeout: 300_000,
+    });
+    console.log(stdout, stderr);
+    expect(status).toBe(0);
+    expect(stdout.match(/^ok [0-9]+ /gm)).toHaveLength(5);
+  });
+
   test("an agent upgrades in place, and keeps serving if the new file is broken", () => {
     expect(suite("lifecycle/upgrade")).toBe(3);
   });

@@ -53,7 +53,9 @@ if (deno !== undefined && (await canRun("resumed sessions under Deno")))
       });
       const command = [mesh.hosts.publicDir.runtime, "-e", CLIENT];
       const { stdout, stderr } = await mesh.hosts.run("c", command, { uid: 0, input }, 120_000);
-      expect(new Set(`${stdout}${stderr}`.trim().split("\n"))).toEqual(new Set(["full", "resumed"]));
+      expect(new Set(`${stdout}${stderr}`.trim().split("\n"))).toEqual(
+        new Set(["full", "resumed"]),
+      );
     } finally {
       await mesh.down();
     }

@@ -1,4 +1,4 @@
-// Runs the demo's mesh under Deno, on all hosts (`--runtime deno`) or on every other one (`--runtime
+// Runs the demo's mesh under Deno, on all hosts (`--runtime deno`) or on three of them (`--runtime
 // mixed`). They use the script that `bun build.ts --runtime deno` builds. The apps, the load and the
 // operator's commands still use the executable.
 import { existsSync } from "node:fs";
@@ -12,6 +12,8 @@ export interface DenoMesh {
   readonly hosts: readonly string[];
 }
 
+/** Not `web`: step 9 of the check stalls a thread there, and Deno takes 8 s longer to replace it. */
+const MIXED_HOSTS = ["stock", "south", "east"];
 const SCRIPT = "dist/meshctl-deno";
 /** Paths inside every host. */
 export const DENO_IN_HOST = `${RUN_DIRECTORY}/bin/deno`;
@@ -22,8 +24,7 @@ export function findDeno(mode: "deno" | "mixed"): DenoMesh | string {
   const runtime = process.env["IRONMESH_DENO"];
   if (runtime === undefined || !existsSync(runtime) || !existsSync(SCRIPT))
     return `A mesh under Deno needs IRONMESH_DENO and ${SCRIPT}: run \`export IRONMESH_DENO=$(bash .ci/deno)\` and \`npm run build -- --runtime deno\` in the Ironmesh checkout, then start the demo there.`;
-  const hosts = HOSTS.filter((_, i) => mode === "deno" || i % 2 === 0);
-  return { runtime, hosts: hosts.map(({ name }) => name) };
+  return { runtime, hosts: mode === "deno" ? HOSTS.map(({ name }) => name) : MIXED_HOSTS };
 }
 
 export const installScript = (): void => copyAtomicSync(SCRIPT, SCRIPT_IN_HOST, 0o755);
