@@ -9,11 +9,12 @@ import { SERVER_PORT } from "../agent/api/session/session.ts";
 import { LineLog, type LogLevel } from "../agent/base/log.ts";
 import { SystemdStatus } from "../agent/control/admin/systemd-status.ts";
 import type { ConsulAccess } from "../agent/io/consul/access.ts";
-import { switchToOwnerOf } from "../agent/io/directory-owner.ts";
 import { hostAddresses } from "../agent/os/host/host-facts.ts";
+import { switchToOwnerOf } from "../agent/os/process/directory-owner.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
+import { enableFetchCas } from "../agent/os/tls/trust/fetch-cas.ts";
 import { VaultClient, VaultRejection } from "./credentials/vault/vault-client.ts";
 import { type VaultOptions, vaultConfigOf } from "./credentials/vault/vault-config.ts";
 import { requestCa, type VaultCaConfig } from "./credentials/vault/vault-pki.ts";
@@ -53,6 +54,7 @@ const STOP_MAX_MS = 10_000;
  * operator go to stdout, the log to stderr.
  */
 export async function runServer(options: ServerOptions): Promise<number> {
+  enableFetchCas();
   const clock = systemClock();
   const log = new LineLog(options.logLevel ?? "info", {
     write: (line) => process.stderr.write(line),
@@ -189,6 +191,7 @@ export async function openCa(options: ServerOptions) {
   const { stateDir, trustDomain, advertise = [] } = options;
   const { CaCommands } = await import("./ca/ca-commands.ts");
   return new CaCommands({
+    switchToOwnerOf,
     stateDir: resolve(stateDir),
     trustDomain,
     defaultTrustDomain: TRUST_DOMAIN_DEFAULT,

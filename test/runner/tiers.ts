@@ -29,14 +29,10 @@ const tool = (name: string, line: string): Job => ({
 });
 
 const EXECUTABLE = tool("build dist/meshctl", "bun build.ts");
-/** The build exits with 1 where Deno's base binary is not available. The tests run the bundle. */
-const DENO_BUNDLE = tool(
-  "bundle for Deno",
-  "bun build.ts --runtime deno || [ -s dist/deno/cli/main.js ]",
-);
+const DENO_SCRIPT = tool("build dist/meshctl-deno", "bun build.ts --runtime deno");
 export const BUILD = {
   bun: [queue(1, [EXECUTABLE])],
-  bunAndDeno: [queue(1, [EXECUTABLE, DENO_BUNDLE])],
+  bunAndDeno: [queue(1, [EXECUTABLE, DENO_SCRIPT])],
 };
 
 const STATIC_CHECKS = [
@@ -77,7 +73,7 @@ const DEMOS = files("test/e2e/demo/*");
 const FRESH_MACHINES = files("test/vm/fresh-machine");
 /** They repeat the booted tests on more kinds of hosts, and each takes minutes. */
 const MORE_HOSTS = files(
-  "test/vm/{selinux,operations,ansible-consul,ansible-vault}",
+  "test/vm/{selinux,operations,ansible-consul,ansible-dnf,ansible-mesos,ansible-vault}",
   "test/vm/probes/profiles/{adopted,debian-11,debian-13,docker-adopted,ipv6-only,nftables,own-resolver}",
 );
 

@@ -9,6 +9,8 @@ const TIMEOUT_MS = 500_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
 /** The fast tier has time only for the first five steps. Steps 6 and 12 have tests of their own. */
 const STEPS = STEP_NUMBERS.filter((n) => n <= 5 || (isFull && n !== 6 && n !== 12));
+/** In the full tier, three of the five agents and the server run under Deno. */
+const RUNTIME = isFull ? "mixed" : "bun";
 setDefaultTimeout(TIMEOUT_MS + 10_000);
 const cannotRun = isSkipped("the demo's check", NEEDS_PRIVILEGES ?? NEEDS_EXECUTABLE);
 
@@ -17,7 +19,7 @@ test.skipIf(cannotRun)(
   () => {
     const { status, stdout, stderr } = spawnSync(
       process.execPath,
-      [CHECK, "--part", STEPS.join()],
+      [CHECK, "--part", STEPS.join(), "--runtime", RUNTIME],
       {
         encoding: "utf8",
         timeout: TIMEOUT_MS,
