@@ -1,5 +1,5 @@
 // Tests paths under a company's CA. test/differential compares more of them with the TLS libraries.
-import { afterAll, expect, test as anyTest } from "bun:test";
+import { afterAll, test as anyTest, expect } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";

@@ -1,6 +1,6 @@
 // Another CA under the mesh's root claims the mesh's system identities. It even runs a real config
 // server with the same trust domain, at the address of ours.
-import { afterAll, beforeAll, describe, expect, test as anyTest } from "bun:test";
+import { afterAll, test as anyTest, beforeAll, describe, expect } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { renameSync } from "node:fs";
 import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";

@@ -5,8 +5,8 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { TLSSocket } from "node:tls";
-import { lacksOpenssl } from "../../../test/support/security/openssl-ca.ts";
 import { createCas } from "../../../test/support/security/company-chains.ts";
+import { lacksOpenssl } from "../../../test/support/security/openssl-ca.ts";
 import { testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
 import { chainsToRoot, verdictOf } from "./tls-verdict.ts";
 

@@ -1,5 +1,5 @@
 // Tests `meshctl ca` with CAs from openssl, and the issuer that reads its files.
-import { afterAll, beforeEach, expect, setSystemTime, beforeAll, test as anyTest } from "bun:test";
+import { afterAll, test as anyTest, beforeAll, beforeEach, expect, setSystemTime } from "bun:test";
 import {
   cpSync,
   existsSync,

@@ -2,9 +2,9 @@
 // like a local Consul agent.
 import { writeFileSync } from "node:fs";
 import { hostNamed, namespaceOf, RUN_DIRECTORY, SERVER_HOST, UID } from "../parts/layout.ts";
+import { pathOf } from "../parts/system-programs.ts";
 import { Daemon } from "./daemon.ts";
 import { CONSUL_IN_HOST, type Lab, privateDirectory } from "./lab.ts";
-import { pathOf } from "../parts/system-programs.ts";
 import { logPath } from "./run-directory.ts";
 import { until } from "./until.ts";
 

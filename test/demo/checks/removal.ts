@@ -3,7 +3,6 @@
 // --purge` also removes files and processes, and deregisters the host.
 import { existsSync, statSync } from "node:fs";
 import { adminSocketOf, isAgentReady, stateOf } from "../../../cli/demo/lab/agents.ts";
-import { pathOf } from "../../../cli/demo/parts/system-programs.ts";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
 import {
@@ -15,6 +14,7 @@ import {
   ROUTER,
   UID,
 } from "../../../cli/demo/parts/layout.ts";
+import { pathOf } from "../../../cli/demo/parts/system-programs.ts";
 import { isPackaged } from "../../../cli/service/packaged.ts";
 import { AGENT_FILES } from "../../../cli/service/unit-files.ts";
 import {

@@ -2,12 +2,12 @@
 
 import colors from "picocolors";
 import { messageOf } from "../../../agent/base/errors.ts";
+import { findConsul } from "../../../cli/demo/lab/consul.ts";
 import type { Demo, MakeDemo } from "../../../cli/demo/lab/demo.ts";
 import type { Progress } from "../../../cli/demo/lab/progress.ts";
-import { findConsul } from "../../../cli/demo/lab/consul.ts";
-import { missingPrograms } from "../../../cli/demo/parts/system-programs.ts";
 import { logPath } from "../../../cli/demo/lab/run-directory.ts";
 import { IS_ROOTLESS, MISSING_FOR_NAMESPACES } from "../../../cli/demo/parts/privileges.ts";
+import { missingPrograms } from "../../../cli/demo/parts/system-programs.ts";
 import { Capture } from "../capture.ts";
 import { installHelpers } from "../helpers.ts";
 import { rootlessAuthorization, rootlessMtls } from "../rootless-steps.ts";

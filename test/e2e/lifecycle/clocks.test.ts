@@ -3,8 +3,8 @@
 
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { isSkipped, needsProgram } from "../../support/base/skip.ts";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { WrongClocks } from "../../support/hosts/wrong-clocks.ts";
 import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
