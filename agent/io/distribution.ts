@@ -10,21 +10,24 @@ export const HOST_CA_BUNDLES = [
   "/etc/ssl/cert.pem",
 ];
 
-interface PackageManager {
-  readonly program: string;
-  readonly verb: string;
-  /** Its names of packages, by Debian's name, where they differ. */
-  readonly names: Readonly<Record<string, string>>;
-}
+const INSTALL_COMMANDS = {
+  "apt-get": "apt-get install",
+  dnf: "dnf install",
+  yum: "yum install",
+  zypper: "zypper install",
+  pacman: "pacman -S",
+};
+type PackageManager = keyof typeof INSTALL_COMMANDS;
 
-const RED_HAT_NAMES = { mount: "util-linux", rpm: "rpm-build", iproute2: "iproute" };
-const PACKAGE_MANAGERS: readonly PackageManager[] = [
-  { program: "apt-get", verb: "install", names: {} },
-  { program: "dnf", verb: "install", names: RED_HAT_NAMES },
-  { program: "yum", verb: "install", names: RED_HAT_NAMES },
-  { program: "zypper", verb: "install", names: { mount: "util-linux", rpm: "rpm-build" } },
-  { program: "pacman", verb: "-S", names: { mount: "util-linux", rpm: "rpm-tools" } },
-];
+/** By Debian's name of a package, its other names. `other` applies to each manager that is not listed, except apt-get. */
+const PACKAGE_NAMES: Record<string, Partial<Record<PackageManager | "other", string>>> = {
+  "bind9-dnsutils": { other: "bind-utils", pacman: "bind" },
+  hostname: { pacman: "inetutils" },
+  iproute2: { dnf: "iproute", yum: "iproute" },
+  mount: { other: "util-linux" },
+  procps: { other: "procps-ng", zypper: "procps" },
+  rpm: { other: "rpm-build", pacman: "rpm-tools" },
+};
 
 /**
  * The command that installs packages on this host, for messages. `packages` has Debian's names.
@@ -34,9 +37,15 @@ export function installCommand(
   packages: readonly string[],
   exists: (path: string) => boolean = existsSync,
 ): string {
-  const found = PACKAGE_MANAGERS.find(({ program }) => exists(`/usr/bin/${program}`));
-  const names = [...new Set(packages.map((name) => found?.names[name] ?? name))].join(" ");
-  return found === undefined
-    ? `use your package manager to install ${names}`
-    : `${found.program} ${found.verb} ${names}`;
+  const manager = (Object.keys(INSTALL_COMMANDS) as PackageManager[]).find((name) =>
+    exists(`/usr/bin/${name}`),
+  );
+  const names =
+    manager === undefined || manager === "apt-get"
+      ? packages
+      : packages.map(
+          (name) => PACKAGE_NAMES[name]?.[manager] ?? PACKAGE_NAMES[name]?.other ?? name,
+        );
+  const command = manager ? INSTALL_COMMANDS[manager] : "use your package manager to install";
+  return `${command} ${[...new Set(names)].join(" ")}`;
 }

@@ -1,13 +1,13 @@
 // Tests that service discovery from Consul keeps known services when Consul's responses are
 // incomplete.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ConsulFailure } from "../../agent/io/consul/failure.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 import { ConsulCatalogApi, type Instance } from "../consul/catalog-api.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { discoverServices, FORGET_AFTER_MS, mergeDiscovered } from "./consul-discovery.ts";
@@ -136,94 +136,96 @@ test("each of an instance's Ports is a service port, and port 80 leads to the de
 
 const RULES = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }';
 let consul: TestConsul;
-beforeAll(async () => {
-  consul = await TestConsul.start({ hasAcl: true });
-});
-afterAll(() => consul.stop());
-
-test("a service that cannot be read keeps its instances, is named, and blocks no other one", async () => {
-  const client = new ConsulClient({ url: consul.url, credentials: () => ({ token: undefined }) });
-  const api = new ConsulCatalogApi(client);
-  api.services = async () => ({ value: ["bad", "consul", "good"], index: 1 });
-  api.instances = async (name) => {
-    if (name === "bad") throw new ConsulFailure("unexpected", "the response is too large", "");
-    return [instance("10.0.0.2")];
-  };
-  const { promise, resolve } = Promise.withResolvers<unknown>();
-  const clock = new VirtualClock();
-  const stop = discoverServices({
-    api,
-    clock,
-    timers: clock,
-    random: new SeededRandom(1),
-    log: SILENT_LOG,
-    known: async () => [service("bad", "10.0.0.1")],
-    discover: async (found, notes) => resolve([found, notes]),
+describe.skipIf(lacksConsul())("on a real Consul", () => {
+  beforeAll(async () => {
+    consul = await TestConsul.start({ hasAcl: true });
   });
-  expect(await promise).toEqual([
-    [service("bad", "10.0.0.1"), service("good", "10.0.0.2")],
-    [expect.stringContaining("service bad keeps its last instances")],
-  ]);
-  stop();
-  client.close();
-});
+  afterAll(() => consul.stop());
 
-test("a token that loses its permission to read services or nodes removes no instance", async () => {
-  const token = await consul.tokenFor("mesh", RULES);
-  const client = new ConsulClient({ url: consul.url, credentials: () => ({ token }) });
-  const api = new ConsulCatalogApi(client);
-  let known: readonly DiscoveredService[] = [];
-  let warnings: string[] = [];
-  const stop = discoverServices({
-    api,
-    clock: systemClock(),
-    timers: systemTimers(),
-    random: new SeededRandom(1),
-    log: { ...SILENT_LOG, warn: (_, fields) => void warnings.push(String(fields?.["cause"])) },
-    known: () => Promise.resolve(known),
-    discover: (found, notes) => {
-      known = found;
-      warnings.push(...notes);
-      return Promise.resolve();
-    },
-  });
-  const until = async (what: string, holds: () => boolean): Promise<void> => {
-    const deadline = performance.now() + 20_000;
-    while (!holds()) {
-      if (performance.now() > deadline) throw new Error(`${what} did not come`);
-      await new Promise((resolve) => setTimeout(resolve, 50));
-    }
-  };
-  const register = (name: string, address: string) =>
-    consul.request("PUT", "/v1/catalog/register", {
-      Node: "elsewhere",
-      Address: address,
-      Service: { Service: name, Address: address, Port: 80 },
+  test("a service that cannot be read keeps its instances, is named, and blocks no other one", async () => {
+    const client = new ConsulClient({ url: consul.url, credentials: () => ({ token: undefined }) });
+    const api = new ConsulCatalogApi(client);
+    api.services = async () => ({ value: ["bad", "consul", "good"], index: 1 });
+    api.instances = async (name) => {
+      if (name === "bad") throw new ConsulFailure("unexpected", "the response is too large", "");
+      return [instance("10.0.0.2")];
+    };
+    const { promise, resolve } = Promise.withResolvers<unknown>();
+    const clock = new VirtualClock();
+    const stop = discoverServices({
+      api,
+      clock,
+      timers: clock,
+      random: new SeededRandom(1),
+      log: SILENT_LOG,
+      known: async () => [service("bad", "10.0.0.1")],
+      discover: async (found, notes) => resolve([found, notes]),
     });
-  const names = () => known.map(({ name }) => name).join();
-  await register("localhost", "10.6.6.6");
-  await register("web", "10.0.0.1");
-  await until("web", () => names() === "web");
-  const [policy] = (
-    await consul.request<{ ID: string; Name: string }[]>("GET", "/v1/acl/policies")
-  ).filter(({ Name }) => Name === "mesh");
-  const change = (rules: string) =>
-    consul.request("PUT", `/v1/acl/policy/${policy?.ID}`, { Name: "mesh", Rules: rules });
-  warnings = [];
-  await change('key_prefix "" { policy = "read" }');
-  await register("db", "10.0.0.2");
-  await until("blindness", () =>
-    warnings.some((one) => one.includes("cannot read services: the catalog omits")),
-  );
-  expect((await api.services()).value).toEqual([]);
-  expect(names()).toBe("web");
-  await change('service_prefix "" { policy = "read" }');
-  await register("cache", "10.0.0.3");
-  await until("a note", () => warnings.some((one) => one.includes("Consul's own nodes")));
-  expect(known).toEqual([service("web", "10.0.0.1")]);
-  await change(RULES);
-  await register("db", "10.0.0.4");
-  await until("db", () => names() === "cache,db,web");
-  stop();
-  client.close();
+    expect(await promise).toEqual([
+      [service("bad", "10.0.0.1"), service("good", "10.0.0.2")],
+      [expect.stringContaining("service bad keeps its last instances")],
+    ]);
+    stop();
+    client.close();
+  });
+
+  test("a token that loses its permission to read services or nodes removes no instance", async () => {
+    const token = await consul.tokenFor("mesh", RULES);
+    const client = new ConsulClient({ url: consul.url, credentials: () => ({ token }) });
+    const api = new ConsulCatalogApi(client);
+    let known: readonly DiscoveredService[] = [];
+    let warnings: string[] = [];
+    const stop = discoverServices({
+      api,
+      clock: systemClock(),
+      timers: systemTimers(),
+      random: new SeededRandom(1),
+      log: { ...SILENT_LOG, warn: (_, fields) => void warnings.push(String(fields?.["cause"])) },
+      known: () => Promise.resolve(known),
+      discover: (found, notes) => {
+        known = found;
+        warnings.push(...notes);
+        return Promise.resolve();
+      },
+    });
+    const until = async (what: string, holds: () => boolean): Promise<void> => {
+      const deadline = performance.now() + 20_000;
+      while (!holds()) {
+        if (performance.now() > deadline) throw new Error(`${what} did not come`);
+        await new Promise((resolve) => setTimeout(resolve, 50));
+      }
+    };
+    const register = (name: string, address: string) =>
+      consul.request("PUT", "/v1/catalog/register", {
+        Node: "elsewhere",
+        Address: address,
+        Service: { Service: name, Address: address, Port: 80 },
+      });
+    const names = () => known.map(({ name }) => name).join();
+    await register("localhost", "10.6.6.6");
+    await register("web", "10.0.0.1");
+    await until("web", () => names() === "web");
+    const [policy] = (
+      await consul.request<{ ID: string; Name: string }[]>("GET", "/v1/acl/policies")
+    ).filter(({ Name }) => Name === "mesh");
+    const change = (rules: string) =>
+      consul.request("PUT", `/v1/acl/policy/${policy?.ID}`, { Name: "mesh", Rules: rules });
+    warnings = [];
+    await change('key_prefix "" { policy = "read" }');
+    await register("db", "10.0.0.2");
+    await until("blindness", () =>
+      warnings.some((one) => one.includes("cannot read services: the catalog omits")),
+    );
+    expect((await api.services()).value).toEqual([]);
+    expect(names()).toBe("web");
+    await change('service_prefix "" { policy = "read" }');
+    await register("cache", "10.0.0.3");
+    await until("a note", () => warnings.some((one) => one.includes("Consul's own nodes")));
+    expect(known).toEqual([service("web", "10.0.0.1")]);
+    await change(RULES);
+    await register("db", "10.0.0.4");
+    await until("db", () => names() === "cache,db,web");
+    stop();
+    client.close();
+  });
 });

@@ -4,6 +4,7 @@
 import * as z from "zod";
 import { unexpectedResponse } from "../../agent/io/consul/failure.ts";
 import type { Blocking, ConsulClient, ConsulRequest, Indexed } from "./client.ts";
+import type { Endpoint } from "./package.ts";
 
 /** One service instance, with the combined status of its own and its node's checks. */
 export interface Instance {
@@ -74,6 +75,15 @@ const MAINTENANCE_CHECK = /^(_node_maintenance$|_service_maintenance:)/;
 const READ_RULES = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }';
 const NODE_RULE = 'node_prefix "ironmesh-" { policy = "write" }';
 
+const listChecks =
+  (query: object): Endpoint =>
+  ({ health }, options) =>
+    health.state({ ...options, ...query, state: "any" });
+const listNodes =
+  (query: object): Endpoint =>
+  ({ catalog }, options) =>
+    catalog.node.list({ ...options, ...query });
+
 export class ConsulCatalogApi {
   readonly #client: ConsulClient;
 
@@ -83,13 +93,15 @@ export class ConsulCatalogApi {
 
   /** Names of all services the token may see. */
   async services(blocking?: Blocking): Promise<Indexed<readonly string[]>> {
-    const request = { action: "list services", path: "catalog/services", blocking };
+    const endpoint: Endpoint = ({ catalog }, options) => catalog.service.list(options);
+    const request = { action: "list services", endpoint, blocking };
     const { value, index } = await this.#read(request, z.record(z.string(), z.unknown()));
     return { value: Object.keys(value), index };
   }
 
   async instances(service: string): Promise<readonly Instance[]> {
-    const request = { action: `read service ${service}`, path: `health/service/${service}` };
+    const endpoint: Endpoint = ({ health }, options) => health.service({ ...options, service });
+    const request = { action: `read service ${service}`, endpoint };
     return (await this.#read(request, z.array(instanceShape))).value.map(instanceOf);
   }
 
@@ -98,7 +110,7 @@ export class ConsulCatalogApi {
     // The filter matches nothing, because only the index matters here. Checks are read per service.
     const query = { filter: 'CheckID == "ironmesh-none"' };
     return this.#read(
-      { action: "watch checks", path: "health/state/any", query, blocking },
+      { action: "watch checks", endpoint: listChecks(query), blocking },
       z.unknown(),
     );
   }
@@ -109,17 +121,14 @@ export class ConsulCatalogApi {
    */
   async anyNode(blocking: Blocking): Promise<Indexed<unknown>> {
     const query = { filter: 'Node == "ironmesh-none"' };
-    return this.#read(
-      { action: "watch nodes", path: "catalog/nodes", query, blocking },
-      z.unknown(),
-    );
+    return this.#read({ action: "watch nodes", endpoint: listNodes(query), blocking }, z.unknown());
   }
 
   /** `filter`: an expression of https://developer.hashicorp.com/consul/api-docs/features/filtering. */
   async nodes(filter?: string): Promise<readonly NodeRegistration[]> {
     const query = filter === undefined ? {} : { filter };
     const response = await this.#read(
-      { action: "list nodes", path: "catalog/nodes", query },
+      { action: "list nodes", endpoint: listNodes(query) },
       nodeShape,
     );
     return response.value.map(({ Node, Address, Meta }) => ({
@@ -133,14 +142,16 @@ export class ConsulCatalogApi {
   async statusesOf(checkId: string): Promise<ReadonlyMap<string, string>> {
     const query = { filter: `CheckID == ${JSON.stringify(checkId)}` };
     const response = await this.#read(
-      { action: "read checks", path: "health/state/any", query },
+      { action: "read checks", endpoint: listChecks(query) },
       checksShape,
     );
     return new Map(response.value.map(({ Node, Status }) => [Node, Status]));
   }
 
   async servicesOn(node: string): Promise<readonly ServiceRegistration[]> {
-    const request = { action: `read node ${node}`, path: `catalog/node/${node}` };
+    const endpoint: Endpoint = ({ catalog }, options) =>
+      catalog.node.services({ ...options, node });
+    const request = { action: `read node ${node}`, endpoint };
     const { value } = await this.#read(request, nodeServicesShape);
     const services = Object.values(value?.Services ?? {});
     return services.map(({ ID, Service, Address, Port, Tags, Meta, Weights }) => ({
@@ -190,19 +201,18 @@ export class ConsulCatalogApi {
     await this.#client.request({
       action: "register in the catalog",
       rule,
-      path: "catalog/register",
-      body,
+      // The package's `catalog.register` drops a check's output and a service's weights.
+      endpoint: (consul) => consul._put({ path: "/catalog/register", body }),
     });
   }
 
   /** Deregisters a service, or without `serviceId` the node and everything on it. */
   async deregister(node: string, serviceId?: string): Promise<void> {
-    const body = { Node: node, ServiceID: serviceId };
+    const target = { node, ...(serviceId && { serviceid: serviceId }) };
     await this.#client.request({
       action: "deregister from the catalog",
       rule: NODE_RULE,
-      path: "catalog/deregister",
-      body,
+      endpoint: ({ catalog }) => catalog.deregister(target),
     });
   }
 

@@ -1,6 +1,6 @@
 // Tests the Consul client against a real Consul with ACLs and TLS.
 
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { chmodSync, copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -8,13 +8,14 @@ import type { ConsulAccess } from "../../agent/io/consul/access.ts";
 import { ConsulFailure } from "../../agent/io/consul/failure.ts";
 import { consulCertificate } from "../../test/support/security/consul-certificates.ts";
 import { opensslCa } from "../../test/support/security/openssl-ca.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
 import { CHECK_ID, ConsulNodes, type DesiredNode } from "../catalog/consul-nodes.ts";
 import { openConsulClient } from "../store/open-consul.ts";
 import { ConsulCatalogApi } from "./catalog-api.ts";
 import { ConsulClient } from "./client.ts";
 import { RELOAD_INTERVAL_MS, ROTATION_GRACE_MS, reloadingCredentials } from "./credentials.ts";
 
+const { afterAll, beforeAll, test } = consulSuite();
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-consul-client-"));
 let consul: TestConsul;
 type Files = ReturnType<typeof consulCertificate>;

@@ -2,6 +2,7 @@
 // method rejects with ConsulFailure. See https://developer.hashicorp.com/consul/api-docs
 import { isDenial, responseFailure, unexpectedResponse } from "../../agent/io/consul/failure.ts";
 import { type ConsulConfig, ConsulHttp } from "../../agent/io/consul/http.ts";
+import { type Endpoint, encodeRequest } from "./package.ts";
 
 /**
  * A Consul server without a leader stalls a request for 7 s, then returns 500. This timeout fires
@@ -47,11 +48,7 @@ export interface ConsulRequest {
   readonly action: string;
   /** The ACL rules that it needs, for the hint after a denial. */
   readonly rule: string;
-  /** Below `/v1/`, not yet escaped. */
-  readonly path: string;
-  readonly query?: Readonly<Record<string, string>>;
-  /** Sent with PUT, and an object as JSON. Absent: GET. */
-  readonly body?: string | object;
+  readonly endpoint: Endpoint;
   readonly blocking?: Blocking | undefined;
   /** A status that gives the value `undefined` instead of a failure. */
   readonly emptyStatus?: 404 | 409;
@@ -72,7 +69,10 @@ export class ConsulClient {
    * BLOCKING_WAIT_MS.
    */
   async getKey(key: string, blocking?: Blocking): Promise<Indexed<Entry | undefined>> {
-    const { value, index } = await this.#read(key, {}, blocking);
+    const { value, index } = await this.#read(
+      ({ kv }, options) => kv.get({ ...options, key }),
+      blocking,
+    );
     return { value: entryOf(value[0]), index };
   }
 
@@ -80,15 +80,18 @@ export class ConsulClient {
    * Reads every entry under a prefix. Consul silently omits entries that the token may not read.
    */
   async getBelow(key: string, blocking?: Blocking): Promise<Indexed<readonly Entry[]>> {
-    const { value, index } = await this.#read(key, { recurse: "" }, blocking);
+    const { value, index } = await this.#read(
+      ({ kv }, options) => kv.get({ ...options, key, recurse: true }),
+      blocking,
+    );
     return { value: value.flatMap((item) => entryOf(item) ?? []), index };
   }
 
   /** The values of these keys, in one read-only transaction. Missing keys are left out. 1 to TRANSACTION_OPERATIONS_MAX keys. */
   async getKeys(keys: readonly string[]): Promise<ReadonlyMap<string, string>> {
     // The verb `get` would fail the whole transaction for one missing key.
-    const body = keys.map((key) => ({ KV: { Verb: "get-tree", Key: key } }));
-    const { value } = await this.request({ action: "read", rule: KEY_RULE, path: "txn", body });
+    const endpoint = transactionOf(keys.map((key) => ({ Verb: "get-tree", Key: key })));
+    const { value } = await this.request({ action: "read", rule: KEY_RULE, endpoint });
     return new Map(
       resultsOf(value)
         .filter(({ key }) => keys.includes(key))
@@ -98,11 +101,15 @@ export class ConsulClient {
 
   /** Lists the key names under a prefix. */
   async keysBelow(key: string): Promise<readonly string[]> {
-    return (await this.#read(key, { keys: "" })).value.map(String);
+    return (await this.#read(({ kv }, options) => kv.keys({ ...options, key }))).value.map(String);
   }
 
   async putKey(key: string, value: string): Promise<void> {
-    await this.request({ action: "write", rule: KEY_RULE, path: `kv/${key}`, body: value });
+    await this.request({
+      action: "write",
+      rule: KEY_RULE,
+      endpoint: ({ kv }) => kv.set(key, value),
+    });
   }
 
   /**
@@ -110,8 +117,8 @@ export class ConsulClient {
    * the lock, or its lock delay has not passed.
    */
   async acquire(key: string, value: string, session: string): Promise<boolean> {
-    const lock = { action: "lock", rule: KEY_RULE, path: `kv/${key}`, body: value };
-    return (await this.request({ ...lock, query: { acquire: session } })).value === true;
+    const endpoint: Endpoint = ({ kv }) => kv.set({ key, value, acquire: session });
+    return (await this.request({ action: "lock", rule: KEY_RULE, endpoint })).value === true;
   }
 
   /**
@@ -126,13 +133,13 @@ export class ConsulClient {
     const { value } = await this.request({
       action: "create a session",
       rule: SESSION_RULE,
-      path: "session/create",
-      body: {
-        Name: options.name,
-        TTL: `${Math.ceil(options.ttlMs / 1000)}s`,
-        Behavior: options.behavior,
-        LockDelay: "1s",
-      },
+      endpoint: ({ session }) =>
+        session.create({
+          name: options.name,
+          ttl: `${Math.ceil(options.ttlMs / 1000)}s`,
+          behavior: options.behavior,
+          lockdelay: "1s",
+        }),
     });
     const id = fieldOf(value, "ID");
     if (typeof id !== "string") throw unexpectedResponse(this.url, "a session without an id");
@@ -141,13 +148,18 @@ export class ConsulClient {
 
   /** False: the session has expired, and its locks are lost. */
   async renewSession(id: string): Promise<boolean> {
-    const renewal = { action: "renew a session", rule: SESSION_RULE, path: `session/renew/${id}` };
-    return (await this.request({ ...renewal, body: "", emptyStatus: 404 })).value !== undefined;
+    const { value } = await this.request({
+      action: "renew a session",
+      rule: SESSION_RULE,
+      endpoint: ({ session }) => session.renew(id),
+      emptyStatus: 404,
+    });
+    return value !== undefined;
   }
 
   async destroySession(id: string): Promise<void> {
-    const path = `session/destroy/${id}`;
-    await this.request({ action: "end a session", rule: SESSION_RULE, path, body: "" });
+    const endpoint: Endpoint = ({ session }) => session.destroy(id);
+    await this.request({ action: "end a session", rule: SESSION_RULE, endpoint });
   }
 
   /**
@@ -158,8 +170,7 @@ export class ConsulClient {
     const { value } = await this.request({
       action: "write in a transaction",
       rule: KEY_RULE,
-      path: "txn",
-      body: operations.map((operation) => ({ KV: wireOf(operation) })),
+      endpoint: transactionOf(operations.map(wireOf)),
       emptyStatus: 409,
     });
     // A transaction that only deletes returns no index.
@@ -172,14 +183,9 @@ export class ConsulClient {
 
   /** Resolves with the response's JSON. */
   async request(request: ConsulRequest): Promise<Indexed<unknown>> {
-    const { action, rule, body, blocking, emptyStatus } = request;
+    const { action, rule, endpoint, blocking, emptyStatus } = request;
     const response = await this.#http.send(
-      {
-        method: body === undefined ? "GET" : "PUT",
-        path: pathOf(request),
-        body: typeof body === "object" ? JSON.stringify(body) : body,
-        signal: blocking?.signal,
-      },
+      { ...(await encodeRequest(endpoint, readOptions(blocking))), signal: blocking?.signal },
       {
         timeoutMs: blocking?.index ? BLOCKING_TIMEOUT_MS : REQUEST_TIMEOUT_MS,
         bytesMax: RESPONSE_BYTES_MAX,
@@ -198,26 +204,27 @@ export class ConsulClient {
     }
   }
 
-  async #read(
-    key: string,
-    query: Readonly<Record<string, string>>,
-    blocking?: Blocking,
-  ): Promise<Indexed<readonly unknown[]>> {
-    const read = { action: "read", rule: KEY_RULE, path: `kv/${key}`, query, blocking };
+  async #read(endpoint: Endpoint, blocking?: Blocking): Promise<Indexed<readonly unknown[]>> {
+    const read = { action: "read", rule: KEY_RULE, endpoint, blocking };
     const { value, index } = await this.request({ ...read, emptyStatus: 404 });
     return { value: Array.isArray(value) ? value : [], index };
   }
 }
 
-function pathOf({ path, query, blocking }: ConsulRequest): string {
+function readOptions(blocking: Blocking | undefined): object {
   const wait = blocking?.index
     ? { index: String(blocking.index), wait: `${BLOCKING_WAIT_MS / 1000}s` }
     : undefined;
   // In its default mode, a restarted Consul answers while it replays its log, and so returns any
   // earlier state: a deleted policy, or a catalog without a service.
-  const parameters = new URLSearchParams({ consistent: "", ...query, ...wait });
-  return `/v1/${path.split("/").map(encodeURIComponent).join("/")}?${parameters}`;
+  return { consistent: true, ...wait };
 }
+
+/** The package declares another shape of an operation than it sends, and than Consul reads. */
+const transactionOf =
+  (operations: readonly object[]): Endpoint =>
+  ({ transaction }, options) =>
+    transaction.create(operations.map((KV) => ({ KV })) as never, options as never);
 
 function resultsOf(transaction: unknown): readonly Entry[] {
   const results = fieldOf(transaction, "Results");

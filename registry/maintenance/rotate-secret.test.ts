@@ -1,12 +1,12 @@
 // Tests the rotation of the mesh secret on SQLite and on a real Consul.
-import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+import { expect, spyOn } from "bun:test";
 import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
 import { readChange } from "../changes/undo-log.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { MESH_SECRET_FILE, type MeshKeys, openMeshKeys } from "../keys/mesh-secret.ts";
@@ -16,6 +16,7 @@ import { openConsulStore } from "../store/open-consul.ts";
 import { openEmbeddedStore } from "../store/open-embedded.ts";
 import { rotateMeshSecret } from "./rotate-secret.ts";
 
+const { afterAll, beforeAll, test } = consulSuite();
 type Config = Parameters<typeof rotateMeshSecret>[0];
 
 const POLICY = {

@@ -1,12 +1,12 @@
 // Tests the store on a real Consul KV: concurrent servers, tampering, outages and the audit log.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { describe, expect } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ConsulFailure } from "../../agent/io/consul/failure.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { consulSuite, lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { readAuditPage } from "./audit/reader.ts";
@@ -17,6 +17,7 @@ import { openConsulClient } from "./open-consul.ts";
 import { Sealer } from "./seal.ts";
 import { type Commit, StoreUnavailable, UNDO_CHANGES_MAX } from "./store.ts";
 
+const { afterAll, beforeAll, test } = consulSuite();
 const SEAL_KEY = new Uint8Array(32).fill(7);
 let server: StoreConsul;
 beforeAll(async () => {
@@ -35,7 +36,9 @@ const newPrefix = () => `ironmesh/${randomBytes(6).toString("hex")}`;
 const open = (prefix: string, more: Partial<ConsulStoreConfig> = {}) =>
   ConsulStore.open({ prefix, epoch: 7, sealKey: SEAL_KEY, ...more }, deps());
 
-storeContract(() => open(newPrefix()));
+describe.skipIf(lacksConsul())("the store's contract", () =>
+  storeContract(() => open(newPrefix())),
+);
 
 const document = (name: string) => ({
   apiVersion: "networking.istio.io/v1",

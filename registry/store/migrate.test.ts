@@ -1,15 +1,16 @@
 // Tests the migration of a mesh from the embedded store to a real Consul.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
 import { migrateServer } from "../main.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 
+const { afterAll, beforeAll, test } = consulSuite();
 const TRUST_DOMAIN = "mesh.test";
 const root = mkdtempSync(join(tmpdir(), "ironmesh-migrate-"));
 const stateDir = join(root, "server");

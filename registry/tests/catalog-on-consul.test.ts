@@ -1,6 +1,6 @@
 // Tests the synchronization between Consul's catalog and the mesh in both directions, against a
 // real Consul.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -11,10 +11,12 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";
+import { consulSuite } from "../../test/support/server/consul.ts";
 import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 import { openConsulClient } from "../store/open-consul.ts";
 
+const { afterAll, beforeAll, test } = consulSuite();
 const TRUST_DOMAIN = "mesh.test";
 const WITHIN_MS = 40_000;
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-catalog-consul-"));

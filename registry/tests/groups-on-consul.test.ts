@@ -1,14 +1,15 @@
 // Scaling groups with two config servers over one real Consul.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { cpSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { HostsResponse, TokensResponse } from "../../agent/api/operator/operator-api.ts";
 import { NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session/session.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
 import { GroupServer } from "../../test/support/server/group-server.ts";
 
+const { afterAll, beforeAll, test } = consulSuite();
 const root = mkdtempSync(join(tmpdir(), "ironmesh-groups-consul-"));
 let consul: TestConsul;
 let first: GroupServer;

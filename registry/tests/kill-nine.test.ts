@@ -8,7 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ApplyResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
 import { apiRequest, type ServerAddress } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 
 /** Each apply crosses real sockets and is synced to disk. Applies on Consul take longer. */
 const isFull = process.env["IRONMESH_TIER"] === "full";
@@ -65,10 +65,13 @@ test("kill -9 amid applies loses nothing that was acknowledged", async () => {
   await killAmidApplies("embedded");
 });
 
-test("kill -9 of the server and of Consul amid applies loses nothing that was acknowledged", async () => {
-  consul = await TestConsul.start();
-  await killAmidApplies("consul");
-});
+test.skipIf(lacksConsul())(
+  "kill -9 of the server and of Consul amid applies loses nothing that was acknowledged",
+  async () => {
+    consul = await TestConsul.start();
+    await killAmidApplies("consul");
+  },
+);
 
 type As = { readonly operator: string; readonly agent: Agent };
 

@@ -1,7 +1,7 @@
 // Tests two config servers over one real Consul. They act as one logical server to agents and
 // operators, also when Consul fails.
 
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -38,7 +38,7 @@ import {
   type Credentials,
   TestAgent,
 } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
 import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
 import { publishToConsul } from "../catalog/consul.ts";
@@ -47,6 +47,7 @@ import { type Registry, startRegistry } from "../registry.ts";
 import { PREFIX_DEFAULT } from "../store/consul-state.ts";
 import { openConsulClient } from "../store/open-consul.ts";
 
+const { afterAll, beforeAll, test } = consulSuite();
 const TRUST_DOMAIN = "mesh.test";
 const root = mkdtempSync(join(tmpdir(), "ironmesh-on-consul-"));
 let consul: StoreConsul;

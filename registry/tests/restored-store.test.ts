@@ -18,7 +18,7 @@ import {
   type Credentials,
   TestAgent,
 } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 import { type Registry, type RegistryConfig, startRegistry } from "../registry.ts";
 
 const TRUST_DOMAIN = "mesh.test";
@@ -128,50 +128,53 @@ test("an agent's receipt reveals a restored store.sqlite, and a forged receipt d
   await server.close();
 });
 
-test("running, restarted and rebuilt servers all notice a restored Consul, and one new epoch heals them", async () => {
-  const consul = await TestConsul.start();
-  const on = { consul: { url: consul.url } };
-  const startCopy = (name: string) => {
-    cpSync(join(root, "running/ca"), join(root, name, "ca"), { recursive: true });
-    return start(name, on);
-  };
-  const running = await start("running", on);
-  operator = readFileSync(running.operatorTokenFile, "utf8").trim();
-  const stopped = await startCopy("stopped");
-  const host = await joinHost(running);
-  await consul.snapshot("save");
-  await deny(stopped, "lost");
-  const manifest = await connect(stopped, host);
-  await stopped.close();
-  errors.length = 0;
-  await consul.snapshot("restore");
+test.skipIf(lacksConsul())(
+  "running, restarted and rebuilt servers all notice a restored Consul, and one new epoch heals them",
+  async () => {
+    const consul = await TestConsul.start();
+    const on = { consul: { url: consul.url } };
+    const startCopy = (name: string) => {
+      cpSync(join(root, "running/ca"), join(root, name, "ca"), { recursive: true });
+      return start(name, on);
+    };
+    const running = await start("running", on);
+    operator = readFileSync(running.operatorTokenFile, "utf8").trim();
+    const stopped = await startCopy("stopped");
+    const host = await joinHost(running);
+    await consul.snapshot("save");
+    await deny(stopped, "lost");
+    const manifest = await connect(stopped, host);
+    await stopped.close();
+    errors.length = 0;
+    await consul.snapshot("restore");
 
-  await expectRolledBack(running);
-  expect((await deny(running, "lost")).status).toBe(503); // although its replica has this policy
-  await eventually("the server logs the restore", () =>
-    errors.some((one) => one.includes("rolled back")),
-  );
-  await expect(start("stopped", on)).rejects.toThrow("restored from a snapshot");
-  const rebuilt = await startCopy("rebuilt");
-  const agent = new TestAgent(rebuilt, host);
-  await agent.opened();
-  agent.hello(HOST, {
-    epoch: manifest.epoch,
-    version: manifest.version,
-    receipt: manifest.receipt,
-  });
-  await expectRolledBack(rebuilt);
-
-  const renewed = await start("stopped", { ...on, isNewEpoch: true });
-  await eventually("open sessions end", () => agent.closed);
-  await confirm("rebuilt", rebuilt, host);
-  for (const [i, server] of [renewed, running, rebuilt].entries()) {
-    await eventually("the server is ready", async () => (await readinessOf(server)) === 200);
-    await eventually(
-      "the server accepts a change",
-      async () => (await deny(server, `again-${i}`)).status === 200,
+    await expectRolledBack(running);
+    expect((await deny(running, "lost")).status).toBe(503); // although its replica has this policy
+    await eventually("the server logs the restore", () =>
+      errors.some((one) => one.includes("rolled back")),
     );
-  }
-  for (const server of [renewed, running, rebuilt]) await server.close();
-  await consul.stop();
-});
+    await expect(start("stopped", on)).rejects.toThrow("restored from a snapshot");
+    const rebuilt = await startCopy("rebuilt");
+    const agent = new TestAgent(rebuilt, host);
+    await agent.opened();
+    agent.hello(HOST, {
+      epoch: manifest.epoch,
+      version: manifest.version,
+      receipt: manifest.receipt,
+    });
+    await expectRolledBack(rebuilt);
+
+    const renewed = await start("stopped", { ...on, isNewEpoch: true });
+    await eventually("open sessions end", () => agent.closed);
+    await confirm("rebuilt", rebuilt, host);
+    for (const [i, server] of [renewed, running, rebuilt].entries()) {
+      await eventually("the server is ready", async () => (await readinessOf(server)) === 200);
+      await eventually(
+        "the server accepts a change",
+        async () => (await deny(server, `again-${i}`)).status === 200,
+      );
+    }
+    for (const server of [renewed, running, rebuilt]) await server.close();
+    await consul.stop();
+  },
+);

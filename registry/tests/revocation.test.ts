@@ -21,7 +21,7 @@ import {
   type Credentials,
   TestAgent,
 } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 import { GroupServer } from "../../test/support/server/group-server.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-revocation-"));
@@ -89,29 +89,32 @@ test("a removal, a leave and a replacement each revoke that membership, and no l
   await expectEveryRemovalRevokes(server).finally(() => server.close());
 });
 
-test("a server on Consul reports another server's host as lagging until its threads enforce the list", async () => {
-  const consul = await TestConsul.start();
-  const more = { consul: { url: consul.url } };
-  const one = await start("one", more);
-  cpSync(join(root, "one/ca"), join(root, "two/ca"), { recursive: true });
-  const two = await start("two", more, one);
-  try {
-    const threads = Promise.withResolvers<void>();
-    const host = newHost(() => threads.promise);
-    await connect(two, "web-1", await joinAs(two, "web-1"), host);
-    await expectEveryRemovalRevokes(one);
-    const isIn = (list: keyof Confirmations) => async () =>
-      (await one.operate<Confirmations>("GET", "/v1/revocations/hosts")).body[list].join() ===
-      "web-1";
-    await eventually("web-1 lags", isIn("lagging"), 30_000);
-    threads.resolve();
-    await eventually("web-1 confirms", isIn("confirmed"));
-    expect(host.list.ids.size).toBe(3);
-  } finally {
-    for (const server of [one, two]) await server.close();
-    await consul.stop();
-  }
-});
+test.skipIf(lacksConsul())(
+  "a server on Consul reports another server's host as lagging until its threads enforce the list",
+  async () => {
+    const consul = await TestConsul.start();
+    const more = { consul: { url: consul.url } };
+    const one = await start("one", more);
+    cpSync(join(root, "one/ca"), join(root, "two/ca"), { recursive: true });
+    const two = await start("two", more, one);
+    try {
+      const threads = Promise.withResolvers<void>();
+      const host = newHost(() => threads.promise);
+      await connect(two, "web-1", await joinAs(two, "web-1"), host);
+      await expectEveryRemovalRevokes(one);
+      const isIn = (list: keyof Confirmations) => async () =>
+        (await one.operate<Confirmations>("GET", "/v1/revocations/hosts")).body[list].join() ===
+        "web-1";
+      await eventually("web-1 lags", isIn("lagging"), 30_000);
+      threads.resolve();
+      await eventually("web-1 confirms", isIn("confirmed"));
+      expect(host.list.ids.size).toBe(3);
+    } finally {
+      for (const server of [one, two]) await server.close();
+      await consul.stop();
+    }
+  },
+);
 
 test("a server that has lost revocations applies those that a host returns, and rejects a forged one", async () => {
   let server = await start("live");
@@ -175,29 +178,32 @@ test("an operator can revoke a host that has left first, which starts a gossip k
   }
 });
 
-test("a request that queues behind its operator's revocation creates no token", async () => {
-  const consul = await TestConsul.start(); // its writes take long enough for a queue
-  const server = await start("queued", { consul: { url: consul.url } });
-  try {
-    const created = await server.operate<{ token: string }>("POST", "/v1/operators", {
-      name: "eve",
-    });
-    const post = (path: string, body: object) =>
-      apiRequest(server.registry, "POST", path, body, { operator: created.body.token });
-    const createBoth = (name: string) => [
-      post("/v1/operators", { name }),
-      post("/v1/tokens", { host: name, serviceAccounts: [], ttlSeconds: 3_600 }),
-    ];
-    const responses = await Promise.all([
-      ...["a", "b", "c"].flatMap(createBoth),
-      server.operate("DELETE", "/v1/operators/eve"),
-      ...["d", "e", "f"].flatMap(createBoth),
-    ]);
-    expect(responses.filter(({ status }) => status !== 200 && status !== 401)).toEqual([]);
-    const newest = await server.operate("GET", "/v1/audit?log=operators&limit=20");
-    expect(/"user":"(\w+)"/.exec(JSON.stringify(newest.body))?.[1]).toBe("admin");
-  } finally {
-    await server.close();
-    await consul.stop();
-  }
-});
+test.skipIf(lacksConsul())(
+  "a request that queues behind its operator's revocation creates no token",
+  async () => {
+    const consul = await TestConsul.start(); // its writes take long enough for a queue
+    const server = await start("queued", { consul: { url: consul.url } });
+    try {
+      const created = await server.operate<{ token: string }>("POST", "/v1/operators", {
+        name: "eve",
+      });
+      const post = (path: string, body: object) =>
+        apiRequest(server.registry, "POST", path, body, { operator: created.body.token });
+      const createBoth = (name: string) => [
+        post("/v1/operators", { name }),
+        post("/v1/tokens", { host: name, serviceAccounts: [], ttlSeconds: 3_600 }),
+      ];
+      const responses = await Promise.all([
+        ...["a", "b", "c"].flatMap(createBoth),
+        server.operate("DELETE", "/v1/operators/eve"),
+        ...["d", "e", "f"].flatMap(createBoth),
+      ]);
+      expect(responses.filter(({ status }) => status !== 200 && status !== 401)).toEqual([]);
+      const newest = await server.operate("GET", "/v1/audit?log=operators&limit=20");
+      expect(/"user":"(\w+)"/.exec(JSON.stringify(newest.body))?.[1]).toBe("admin");
+    } finally {
+      await server.close();
+      await consul.stop();
+    }
+  },
+);

@@ -1,13 +1,10 @@
 import { expect, test } from "bun:test";
+import { installCommand } from "../../../agent/io/distribution.ts";
 import { missingPrograms } from "./system-programs.ts";
 
-test.each([
-  ["apt-get", "as root: apt-get install iproute2 bind9-dnsutils tcpdump"],
-  ["dnf", "as root: dnf install iproute bind-utils tcpdump"],
-  ["pacman", "as root: pacman -S iproute2 bind tcpdump"],
-  ["emerge", "install these packages: iproute2 bind-utils tcpdump"],
-])("with %s, missing programs come with their remedy", (manager, remedy) => {
-  const find = (name: string) => ([manager, "curl"].includes(name) ? `/bin/${name}` : undefined);
+test("missing programs come with their remedy", () => {
+  const remedy = `as root: ${installCommand(["iproute2", "bind9-dnsutils", "tcpdump"])}`;
+  const find = (name: string) => (name === "curl" ? "/bin/curl" : undefined);
   expect(missingPrograms(["ip", "ss", "curl", "dig", "tcpdump"], find)).toBe(
     `ip, ss, dig, tcpdump (${remedy})`,
   );

@@ -1,29 +1,44 @@
 // A real Consul server for tests, on loopback only. It has its own process, ports and data
 // directory, and optionally ACLs or TLS.
-import { type ChildProcess, execFile, execFileSync, spawn } from "node:child_process";
+import { afterAll, beforeAll, test } from "bun:test";
+import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { request as httpRequest } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import type { ConsulAccess } from "../../../agent/io/consul/access.ts";
+import { pathOf } from "../../../cli/demo/parts/system-programs.ts";
 import { freePort } from "../base/free-port.ts";
+import { isSkipped } from "../base/skip.ts";
 
 const READY_WITHIN_MS = 120_000;
 
-/**
- * The path of Consul: IRONMESH_CONSUL, or the executable that `.ci/consul` finds or fetches. Throws
- * if that script fails.
- */
+const CACHED = join(import.meta.dirname, "../../../.cache/consul/consul");
+const EXECUTABLE = [process.env["IRONMESH_CONSUL"], pathOf("consul"), CACHED].find(
+  (path) => path && existsSync(path),
+);
+const NEEDS_CONSUL = "needs consul (bash .ci/consul)";
+
+/** The path of Consul, in the order in which `.ci/consul` looks. Throws if it is missing. */
 export function consulExecutable(): string {
-  const named = process.env["IRONMESH_CONSUL"];
-  if (named !== undefined && existsSync(named)) return named;
-  const script = join(import.meta.dir, "../../../.ci/consul");
-  return execFileSync("bash", [script], { encoding: "utf8", stdio: ["ignore", "pipe", "inherit"] })
-    .trim()
-    .split("\n")
-    .slice(-1)[0] as string;
+  if (!EXECUTABLE) throw new Error(`this test ${NEEDS_CONSUL}`);
+  return EXECUTABLE;
 }
+
+/** The condition for `skipIf`. */
+export const lacksConsul = (): boolean =>
+  isSkipped("Consul", EXECUTABLE ? undefined : NEEDS_CONSUL);
+
+/** For a file whose hooks need Consul. Bun runs a file's hooks even if it skips every test. */
+export const consulSuite = (): {
+  test: typeof test;
+  beforeAll: typeof beforeAll;
+  afterAll: typeof afterAll;
+} =>
+  lacksConsul()
+    ? { test: test.skip, beforeAll() {}, afterAll() {} }
+    : { test, beforeAll, afterAll };
 
 export interface TestConsulOptions {
   /** Enables ACLs, with default deny and a bootstrap token. */
