@@ -93,7 +93,7 @@ export class NomadSource implements Source {
     });
     const checks = async (): Promise<void> => {
       for (; !signal.aborted; await pause(timers, durationMs(healthInterval), signal))
-        if (await this.#readChecks(server, signal)) report();
+        if (await this.#readChecks(server, this.#all, signal)) report();
     };
     await Promise.all([...watches, checks()]);
   }
@@ -130,6 +130,15 @@ export class NomadSource implements Source {
       const read = isCurrent ? known : await this.#readDetail(url, known, signal);
       if (read !== undefined) now.set(stub.ID, { ...read, stub });
     });
+    // Nomad stops an allocation once its replacement is healthy. The replacement must be ready by
+    // then, so its checks cannot wait for the next poll.
+    const replacements = [...now.values()].filter(
+      ({ stub }) =>
+        before &&
+        stub.DeploymentStatus?.Healthy &&
+        !before.get(stub.ID)?.stub.DeploymentStatus?.Healthy,
+    );
+    await this.#readChecks(server, replacements, signal);
     this.#allocations.set(namespace, now);
     for (const id of before?.keys() ?? []) if (!now.has(id)) this.#health.delete(id);
     return Number(headers["x-nomad-index"]) || 0;
@@ -153,9 +162,13 @@ export class NomadSource implements Source {
    * Polls the check results, which only an allocation's own node has. While it is unreachable, the
    * last result stays. True: a result changed.
    */
-  async #readChecks(server: string, signal: AbortSignal): Promise<boolean> {
+  async #readChecks(
+    server: string,
+    allocations: readonly Allocation[],
+    signal: AbortSignal,
+  ): Promise<boolean> {
     let hasChanged = false;
-    const checked = this.#all.filter(
+    const checked = allocations.filter(
       ({ stub, detail }) => stub.ClientStatus === "running" && detail && hasChecks(detail),
     );
     await forEachConcurrently(checked, async ({ stub: { ID }, detail }) => {
