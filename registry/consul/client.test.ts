@@ -127,6 +127,10 @@ test("replaced token and TLS files take effect without a restart, and interrupt 
   const waiting = client.getKey("watched", { index, signal: new AbortController().signal });
   const next = consulCertificate(ca);
   expect(await writeAfter(next, "certFile")).toBe("written");
+  // The token reloads while the certificate and the key do not match.
+  writeFileSync(files.tokenFile, "wrong");
+  expect(await writeAfter(next)).toContain("the token is unknown");
+  writeFileSync(files.tokenFile, consul.managementToken ?? "");
   nowMs += ROTATION_GRACE_MS;
   expect(await writeAfter(next)).toContain("does not belong to the certificate");
   expect(await writeAfter(next, "keyFile")).toBe("written");

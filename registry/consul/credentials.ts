@@ -20,13 +20,19 @@ export const ROTATION_GRACE_MS = 60_000;
  * unusable. `nowMs` is a monotonic clock.
  */
 export function reloadingCredentials(access: ConsulAccess, nowMs = () => performance.now()) {
-  let current = readCredentials(access);
+  const token = reloading(() => readToken(access), nowMs);
+  const tls = reloading<ConsulTls>((known) => readTls(access, known), nowMs);
+  return () => ({ token: token(), tls: tls() });
+}
+
+function reloading<T>(read: (known?: T) => T, nowMs: () => number): () => T {
+  let current = read();
   let readAtMs = nowMs();
   let unusableSinceMs: number | undefined;
   return () => {
     if (nowMs() - readAtMs < RELOAD_INTERVAL_MS) return current;
     try {
-      current = readCredentials(access, current.tls);
+      current = read(current);
       unusableSinceMs = undefined;
     } catch (cause) {
       unusableSinceMs ??= nowMs();
@@ -37,12 +43,17 @@ export function reloadingCredentials(access: ConsulAccess, nowMs = () => perform
   };
 }
 
-function readCredentials(access: ConsulAccess, known?: ConsulTls) {
-  const credentials = { token: readConsulToken(access), tls: readConsulTls(access, known) };
+function readToken(access: ConsulAccess): string | undefined {
+  const token = readConsulToken(access);
   requirePrivate(access.tokenFile, 0o077, "600");
+  return token;
+}
+
+function readTls(access: ConsulAccess, known?: ConsulTls): ConsulTls {
+  const tls = readConsulTls(access, known);
   // The local Consul agent may share its key through a group.
   requirePrivate(access.keyFile, 0o007, "o=");
-  return credentials;
+  return tls;
 }
 
 function requirePrivate(file: string | undefined, forbiddenBits: number, repair: string): void {
