@@ -12,7 +12,7 @@ import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 
 /** Each apply crosses real sockets and is synced to disk. Applies on Consul take longer. */
 const isFull = process.env["IRONMESH_TIER"] === "full";
-const APPLIES = { embedded: isFull ? 1_000 : 100, consul: isFull ? 300 : 60 };
+const APPLIES = { embedded: isFull ? 1_000 : 60, consul: isFull ? 300 : 60 };
 const KILLS = isFull ? 4 : 2;
 const RESOURCES = 40;
 const AT_ONCE = 4;

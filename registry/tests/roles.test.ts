@@ -6,6 +6,7 @@ import type {
   LoginResponse,
   OperatorResponse,
 } from "../../agent/api/operator/operator-api.ts";
+import { fullTierTest } from "../../test/support/base/full-tier.ts";
 import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
@@ -260,7 +261,7 @@ test("a reader that repeats an expensive validation is rate limited, and other o
     expect((await as(writer, "POST", "/v1/validate", { documents: [] })).status).toBe(200);
 });
 
-test("a writer cannot take more than half of an agent's shared counters", async () => {
+fullTierTest()("a writer cannot take more than half of an agent's shared counters", async () => {
   const many = <T>(length: number, one: (i: number) => T): T[] =>
     Array.from({ length }, (_, i) => one(i));
   const made = (kind: string, spec: object, apiVersion = "networking.istio.io/v1") => ({

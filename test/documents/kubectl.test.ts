@@ -3,6 +3,7 @@ import { expect, test } from "bun:test";
 import { parse, stringify } from "yaml";
 import { KIND_NAMES, typeOf } from "../../agent/api/kinds.ts";
 import { readResources } from "../../agent/api/read-yaml.ts";
+import { sampleSize } from "../support/base/full-tier.ts";
 import { USER_DOCUMENTS } from "../support/policy/user-documents.ts";
 
 /** One document of each kind, including kinds that the user documents lack. */
@@ -45,7 +46,8 @@ function read(text: string) {
 }
 
 test("each kind is read as kubectl prints it", () => {
-  for (const text of [...KINDS, ...USER_DOCUMENTS.map((one) => one.text)]) {
+  const documents = USER_DOCUMENTS.slice(0, sampleSize(USER_DOCUMENTS.length));
+  for (const text of [...KINDS, ...documents.map(({ text }) => text)]) {
     const plain = read(text);
     for (const kind of ["List", `${parse(text).kind}List`])
       expect(read(asPrinted(text, kind))).toEqual(plain);

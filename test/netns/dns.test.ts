@@ -5,6 +5,7 @@ import { applyRedirect, redirectStatus } from "../../agent/redirect/backends/app
 import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
 import { applyGuard } from "../../agent/redirect/guard/guard.ts";
 import { NO_OLDER } from "../../agent/redirect/guard/ruleset.ts";
+import { fullTierTest } from "../support/base/full-tier.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,
@@ -149,28 +150,31 @@ function suite(backend: Backend): void {
 
   // ipsets have their own lock.
   if (backend.backend === "nft")
-    test("traffic does not wait for a program that loads a large set into nftables", async () => {
-      const addresses = Array.from({ length: 50_000 }, (_, i) => {
-        const scattered = (i * 7_919) % 0xff_ffff;
-        return `${1 + (i % 200)}.${scattered >> 16}.${(scattered >> 8) & 255}.${scattered & 255}`;
-      });
-      // This is how blocklist tools reload their sets.
-      const lines = [
-        "add table inet blocklist",
-        "add set inet blocklist addresses { type ipv4_addr; flags interval; auto-merge; }",
-        "flush set inet blocklist addresses",
-        `add element inet blocklist addresses { ${addresses.join()} }`,
-      ];
-      // A renewal that waits for the transaction pauses the loop in every round.
-      const isLoopUnblocked = async (): Promise<boolean> => {
-        const longest = agent.send<number>({ act: "longestPause", forMs: 4_000 });
-        for (let i = 0; i < 2; i++)
-          expect((await lab.runner.run(["nft", "-f", "-"], lines.join("\n"))).code).toBe(0);
-        await lab.runner.run(["nft", "delete", "table", "inet", "blocklist"]);
-        return (await longest) < 300;
-      };
-      expect(await eventually(isLoopUnblocked, 15_000)).toBe(true);
-    });
+    fullTierTest()(
+      "traffic does not wait for a program that loads a large set into nftables",
+      async () => {
+        const addresses = Array.from({ length: 50_000 }, (_, i) => {
+          const scattered = (i * 7_919) % 0xff_ffff;
+          return `${1 + (i % 200)}.${scattered >> 16}.${(scattered >> 8) & 255}.${scattered & 255}`;
+        });
+        // This is how blocklist tools reload their sets.
+        const lines = [
+          "add table inet blocklist",
+          "add set inet blocklist addresses { type ipv4_addr; flags interval; auto-merge; }",
+          "flush set inet blocklist addresses",
+          `add element inet blocklist addresses { ${addresses.join()} }`,
+        ];
+        // A renewal that waits for the transaction pauses the loop in every round.
+        const isLoopUnblocked = async (): Promise<boolean> => {
+          const longest = agent.send<number>({ act: "longestPause", forMs: 4_000 });
+          for (let i = 0; i < 2; i++)
+            expect((await lab.runner.run(["nft", "-f", "-"], lines.join("\n"))).code).toBe(0);
+          await lab.runner.run(["nft", "delete", "table", "inet", "blocklist"]);
+          return (await longest) < 300;
+        };
+        expect(await eventually(isLoopUnblocked, 15_000)).toBe(true);
+      },
+    );
 
   test("DNS capture lasts while the agent runs, and removing it leaves the host as it was", async () => {
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });

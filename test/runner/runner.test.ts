@@ -67,9 +67,13 @@ test.each([
   writeFileSync(preload, `Object.defineProperty(process, "platform", { value: "${platform}" });`);
   for (const script of [scripts.start, scripts.test])
     expect(script).toStartWith("node .ci/require-linux.js && ");
-  const { status, stderr } = spawnSync("node", ["--require", preload, ".ci/require-linux.js"], {
-    encoding: "utf8",
-  });
+  const { status, stderr } = spawnSync(
+    "node",
+    ["--require", preload, join(".ci", "require-linux.js")],
+    {
+      encoding: "utf8",
+    },
+  );
   expect(status).toBe(1);
   expect(stderr).toContain(remedy);
 });

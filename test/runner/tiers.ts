@@ -36,7 +36,8 @@ export const BUILD = {
 };
 
 const STATIC_CHECKS = [
-  tool("types (tsc)", "tsc"),
+  // Parallel checkers repeat much of their work, and the other jobs use the cores.
+  tool("types (tsc)", "tsc --singleThreaded"),
   tool("format and lint (biome)", "biome ci --diagnostic-level=error --colors=off"),
   tool("nothing unused (knip)", "knip"),
   tool("types of the page (tsc)", "tsc -p registry/dashboard/page"),

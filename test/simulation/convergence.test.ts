@@ -5,7 +5,7 @@ import { expect, test } from "bun:test";
 import { POISON, SimulatedMesh } from "./simulated-mesh.ts";
 
 const AGENTS = 20;
-const SEEDS = Number(process.env["SEEDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 10 : 2));
+const SEEDS = Number(process.env["SEEDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 10 : 1));
 const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const CHAOS_STEPS = 40;
 

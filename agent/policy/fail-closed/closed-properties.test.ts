@@ -3,6 +3,7 @@
 // the field and the simulated agent lacks it.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { propertyRuns, sampleSize } from "../../../test/support/base/full-tier.ts";
 import {
   admitted,
   documentsOf,
@@ -79,10 +80,10 @@ test("an agent that lacks a field allows no call that the policies deny", () => 
       admissions += found.length;
       refusals += truth.length - found.length;
     }),
-    { numRuns: 1_000 },
+    propertyRuns(1_000),
   );
   // The test would be vacuous if fail-closed forms denied all calls, or no additional ones.
-  expect(Math.min(admissions, refusals)).toBeGreaterThan(50);
+  expect(Math.min(admissions, refusals)).toBeGreaterThan(sampleSize(50));
 });
 
 test("an agent that lacks a RateLimit field counts the same requests and allows no more", () => {
@@ -101,7 +102,7 @@ test("an agent that lacks a RateLimit field counts the same requests and allows 
         expect(closer).not.toEqual([]);
       }
     }),
-    { numRuns: 500 },
+    propertyRuns(500),
   );
 });
 
@@ -112,7 +113,7 @@ test("an agent that lacks a DestinationRule field uses plaintext only where the 
       const truth = inPlaintext(hostOf(documents));
       expect(beyond(inPlaintext(closed(documents, agent).host), truth)).toEqual([]);
     }),
-    { numRuns: 500 },
+    propertyRuns(500),
   );
 });
 
@@ -126,6 +127,6 @@ test("an agent that lacks a match clause forwards no extra request and keeps all
       expect(beyond(found.forwarded, truth.forwarded)).toEqual([]);
       expect(beyond(truth.answered, found.answered)).toEqual([]);
     }),
-    { numRuns: 500 },
+    propertyRuns(500),
   );
 });

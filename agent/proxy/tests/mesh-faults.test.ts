@@ -2,6 +2,7 @@
 // client's, the app's and those between the agents. faults.test.ts does the same for one agent.
 import { describe, expect, test } from "bun:test";
 import { countLent } from "../../../test/support/base/buffer-leaks.ts";
+import { FAULT_STRIDE } from "../../../test/support/base/full-tier.ts";
 import { SCENARIOS, type Scenario } from "../../../test/support/http/exchange-scenarios.ts";
 import { Hop, type Wire } from "../../../test/support/http/one-hop.ts";
 import {
@@ -16,9 +17,6 @@ import type { Fault } from "../../../test/support/network/memory-stream.ts";
 
 const DEADLINES = { ...QUICK, idleTimeoutMs: 60_000 };
 const WIRES: readonly Wire[] = ["own connection", "shared connection", "HBONE"];
-const isFull = process.env["IRONMESH_TIER"] === "full";
-/** The fast tier fails only every STRIDE-th step, starting at a different step for each fault. */
-const STRIDE = isFull ? 1 : 3;
 
 /** Scenarios for opaque connections, which exchange-scenarios.ts does not cover. */
 const LARGE = "x".repeat(150_000);
@@ -122,7 +120,7 @@ describe.each(WIRES)("over: %s", (wire) => {
     expect(baseline.hop.client.text).toEndWith(scenario.ends);
     expect(baseline.steps.points.length).toBeGreaterThan(5);
     FAULTS.forEach((fault, nth) => {
-      for (let at = nth % STRIDE; at < baseline.steps.points.length; at += STRIDE)
+      for (let at = nth % FAULT_STRIDE; at < baseline.steps.points.length; at += FAULT_STRIDE)
         if (fits(fault, baseline.steps.points[at] ?? ""))
           checkFailed(scenario, wire, baseline, at, fault);
     });

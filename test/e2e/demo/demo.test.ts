@@ -7,8 +7,8 @@ import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "../../support/bas
 const CHECK = "test/demo/main.ts";
 const TIMEOUT_MS = 500_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
-/** The fast tier has time only for the first five steps. Steps 6 and 12 have tests of their own. */
-const STEPS = STEP_NUMBERS.filter((n) => n <= 5 || (isFull && n !== 6 && n !== 12));
+/** The fast tier runs the first five steps, except the 4,400 pages of step 3. Steps 6 and 12 have tests of their own. */
+const STEPS = STEP_NUMBERS.filter((n) => (isFull ? n !== 6 && n !== 12 : n <= 5 && n !== 3));
 /** In the full tier, three of the five agents and the server run under Deno. */
 const RUNTIME = isFull ? "mixed" : "bun";
 setDefaultTimeout(TIMEOUT_MS + 10_000);

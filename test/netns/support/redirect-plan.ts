@@ -16,11 +16,9 @@ export const BACKENDS = [
   { name: "nft", backend: "nft", variant: "default" },
 ] as const;
 export type Backend = (typeof BACKENDS)[number];
-/** The backends for slow suites. The fast tier omits legacy iptables. */
+/** The backends for slow suites. The fast tier runs only the first. */
 export const BACKENDS_TRIED: readonly Backend[] =
-  process.env["IRONMESH_TIER"] === "full"
-    ? BACKENDS
-    : BACKENDS.filter(({ variant }) => variant !== "legacy");
+  process.env["IRONMESH_TIER"] === "full" ? BACKENDS : BACKENDS.slice(0, 1);
 
 export function planned(backend: Backend, changes: Partial<RedirectInput> = {}): RedirectPlan {
   const plan = planRedirect(inputFor(backend, changes));

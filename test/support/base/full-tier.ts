@@ -9,3 +9,15 @@ export const isFullTier = process.env["IRONMESH_TIER"] === "full";
 /** `test.skipIf(!canRun)` in the full tier. The fast tier registers nothing, because CI counts skipped tests as failed. */
 export const fullTierTest = (canRun = true): Register =>
   isFullTier ? test.skipIf(!canRun) : () => {};
+
+/** The number of random cases: `count` in the full tier, and a fifth in the fast tier. */
+export const sampleSize = (count: number): number => (isFullTier ? count : Math.ceil(count / 5));
+
+/** Parameters of fast-check. The fast tier fixes the seed, because a small sample can miss a kind of case. */
+export const propertyRuns = (count: number) => ({
+  numRuns: sampleSize(count),
+  ...(!isFullTier && { seed: 1 }),
+});
+
+/** The fast tier injects a fault only at every FAULT_STRIDE-th step, from another step for each fault. */
+export const FAULT_STRIDE = isFullTier ? 1 : 7;

@@ -2,6 +2,7 @@
 // edits admit the call.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
+import { propertyRuns, sampleSize } from "../../../../test/support/base/full-tier.ts";
 import {
   anyRequest,
   CURL,
@@ -77,10 +78,10 @@ describe("for any policies and call", () => {
       if (found.notes.some(isAboutExtAuthz)) seen.extAuthz++;
       for (const step of found.steps.slice(1)) checkRules(workload, step, call);
     };
-    fc.assert(fc.property(policies, caller, anyRequest, holds), { numRuns: 3_000 });
-    expect(Math.min(seen.allowed, seen.denied)).toBeGreaterThan(200);
-    expect(seen.changed).toBeGreaterThan(100);
-    expect(seen.extAuthz).toBeGreaterThan(30);
+    fc.assert(fc.property(policies, caller, anyRequest, holds), propertyRuns(3_000));
+    expect(Math.min(seen.allowed, seen.denied)).toBeGreaterThan(sampleSize(200));
+    expect(seen.changed).toBeGreaterThan(sampleSize(100));
+    expect(seen.extAuthz).toBeGreaterThan(sampleSize(30));
   });
 
   test("suggested edits are valid and admit the call, and narrow ones admit no other caller", () => {
@@ -111,9 +112,9 @@ describe("for any policies and call", () => {
         expect(engineDecision(compiled(after), theirs).allowed).toBe(before);
       }
     };
-    fc.assert(fc.property(policies, caller, anyRequest, anyRequest, holds), { numRuns: 4_500 });
-    expect(seen.edited).toBeGreaterThan(500);
-    expect(seen.narrow).toBeGreaterThan(100);
+    fc.assert(fc.property(policies, caller, anyRequest, anyRequest, holds), propertyRuns(4_500));
+    expect(seen.edited).toBeGreaterThan(sampleSize(500));
+    expect(seen.narrow).toBeGreaterThan(sampleSize(100));
   });
 });
 
@@ -135,8 +136,8 @@ test("with some values withheld, a rule's outcome is either correct or unknown",
     }
   };
   const names = fc.subarray([PATH, AUTHORITY, "x-team", "x-forwarded-for"], { minLength: 1 });
-  fc.assert(fc.property(policies, caller, anyRequest, names, holds), { numRuns: 3_000 });
-  expect(Math.min(seen.known, seen.unknown)).toBeGreaterThan(20);
+  fc.assert(fc.property(policies, caller, anyRequest, names, holds), propertyRuns(3_000));
+  expect(Math.min(seen.known, seen.unknown)).toBeGreaterThan(sampleSize(20));
 });
 
 function rulesOf(specs: Policies): (readonly [AuthorizationRule, Action])[] {

@@ -2,6 +2,7 @@
 // written in TypeScript, because no script could reach every state of the pipeline.
 import { expect, test } from "bun:test";
 import { readMessage } from "../../../../../test/differential/http1-text.ts";
+import { sampleSize } from "../../../../../test/support/base/full-tier.ts";
 import { Hop, WAYS } from "../../../../../test/support/http/one-hop.ts";
 import {
   changeWorkload,
@@ -18,7 +19,7 @@ import type {
 } from "../../../../plugin/plugin.ts";
 import { PHASES } from "../plugin-chain.ts";
 
-const SEEDS = Number(process.env["PLUGIN_SEEDS"] ?? 200);
+const SEEDS = Number(process.env["PLUGIN_SEEDS"] ?? sampleSize(200));
 const REQUESTS = 3;
 
 function messagesIn(text: string) {
