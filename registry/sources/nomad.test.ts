@@ -38,7 +38,7 @@ async function watch(responses: Record<string, unknown>, isLast: (part: Part) =>
     const changed = (read: (stored: Part) => Part): void => {
       const part = read(empty);
       if (isLast(part)) resolve(part);
-      else setImmediate(() => clock.advance(1_000));
+      else setImmediate(() => clock.pass(1_000));
     };
     source
       .run({ changed, unavailable: reject, stored: async () => empty }, stop.signal)
