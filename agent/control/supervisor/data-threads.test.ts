@@ -82,7 +82,7 @@ class FakeThread implements ThreadHandle {
   #untaken = 0;
   isStopped = false;
   ended: string | undefined;
-  exitDelayMs = 0;
+  readonly exitTimeoutMs = 2_000;
 
   constructor(events: ThreadEvents) {
     this.events = events;
@@ -381,16 +381,11 @@ test("a thread that cannot be ended ends the agent", () => {
   expect(unable).toEqual([expect.stringContaining("cannot be terminated")]);
 });
 
-test.each([
-  ["is queued after an overdue timer", 0, 5_000],
-  ["arrives after 8 s, as under Deno", 8_000, 8_000],
-])("a stalled thread is replaced if its exit event %s", (_, exitDelayMs, passedMs) => {
+test("a stalled thread is replaced if its exit event is queued after an overdue timer", () => {
   const { clock, unable, spawned, thread } = start(1);
-  thread(0).exitDelayMs = exitDelayMs;
   thread(0).iterate();
   clock.until(() => thread(0).ended !== undefined);
-  if (exitDelayMs === 0) clock.stall(passedMs);
-  else clock.pass(passedMs);
+  clock.stall(5_000);
   thread(0).events.onExit("stalled");
   clock.pass(5_000);
   expect([unable, spawned.length]).toEqual([[], 2]);

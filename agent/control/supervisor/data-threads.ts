@@ -45,8 +45,6 @@ import { ThreadRecords } from "./thread-records.ts";
 
 /** Index of the thread that resolves host names and sends heartbeats. */
 const FIRST = 0;
-/** A thread that does not exit within this time cannot be replaced, so the process exits. */
-const END_WITHIN_MS = 2_000;
 /**
  * One extra wait: timers run before messages are read, so the thread's exit event may still be
  * queued.
@@ -143,16 +141,17 @@ export class DataThreads {
     thread.isEnding = true;
     thread.handle.end(
       `it stalled: its event loop made no progress for ${(STALLED_POLLS_MAX * POLL_INTERVAL_MS) / 1000} s`,
+      thread.tid,
     );
     thread.stallDetector.countCpuFrom(activityOf(thread));
-    this.#awaitEnd(thread, END_WITHIN_MS + (thread.handle.exitDelayMs ?? 0));
+    this.#awaitEnd(thread, thread.handle.exitTimeoutMs);
   }
 
   #awaitEnd(thread: Thread, afterMs: number): void {
     this.#deps.timers.after(afterMs, () => {
       if (!this.#threads.includes(thread)) return;
       if (thread.stallDetector.isStarved(activityOf(thread)))
-        return this.#awaitEnd(thread, END_WITHIN_MS);
+        return this.#awaitEnd(thread, thread.handle.exitTimeoutMs);
       if (afterMs > FINAL_CHECK_MS) return this.#awaitEnd(thread, FINAL_CHECK_MS);
       this.#deps.onFatal(
         new Error(
@@ -324,7 +323,8 @@ export class DataThreads {
         thread.isDrained = true;
         this.#notifyRevoked();
         thread.resources = message.resources;
-        if (this.#whenDrained === undefined) thread.handle.end("it has nothing left to do");
+        if (this.#whenDrained === undefined)
+          thread.handle.end("it has nothing left to do", thread.tid);
         else if (this.#isShrinking) this.shrink();
         this.#notifyDrained();
         return;
@@ -567,7 +567,7 @@ export class DataThreads {
     for (const thread of this.#threads) {
       if (!thread.isDrained || thread.isEnding || thread.config.index === FIRST) continue;
       thread.isEnding = true;
-      thread.handle.end("it has no connection left");
+      thread.handle.end("it has no connection left", thread.tid);
     }
   }
   /** After handOver(): resets all connections. */

@@ -330,10 +330,10 @@ export type FromThread =
 /** The part of a Worker that is used here. */
 export interface ThreadHandle {
   send(message: ToThread): void;
-  /** Terminates the thread unconditionally. onExit follows. */
-  end(reason: string): void;
-  /** Minimum delay between end() and onExit. Default 0. */
-  readonly exitDelayMs?: number;
+  /** Terminates the thread, whose kernel id is `tid`. onExit follows once it has stopped. */
+  end(reason: string, tid: number | undefined): void;
+  /** A stalled thread that does not exit within this time cannot be replaced, so the process exits. */
+  readonly exitTimeoutMs: number;
   stop(): void;
 }
 export interface ThreadEvents {

@@ -14,13 +14,14 @@ const listens = (port: number): boolean =>
     `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")} 00000000:0000 0A`,
   );
 
-/** Starts a real data thread. Returns its resources and a function that crashes it. */
+/** Starts a real data thread. Returns its resources and functions that crash and end it. */
 async function serve(ports: readonly [host: number, inbound: number, workload: number]) {
   const [hostListenerPort, inboundPort, outboundPort] = ports;
   let left: LeftBehind = {
     descriptors: { epoll: -1, ring: undefined },
     resources: { mappings: [], descriptors: [] },
   };
+  let tid: number | undefined;
   let onServing = (): void => {};
   const serving = new Promise<void>((resolve) => {
     onServing = resolve;
@@ -31,7 +32,7 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
   });
   const thread = startThread<FromThread, ToThread>({
     onMessage: (message) => {
-      if (message.type === "started") left = message;
+      if (message.type === "started") [left, tid] = [message, message.tid];
       if (message.type === "serving") onServing();
     },
     onExit: () => onExit(),
@@ -87,7 +88,11 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
     thread.send({ type: "snapshot", piece: { is: "nonsense" } as never }); // Causes an uncaught exception in the thread.
     return exited;
   };
-  return { left, die };
+  const end = (): Promise<void> => {
+    thread.end("a test ended it", tid);
+    return exited;
+  };
+  return { left, die, end };
 }
 
 test("a dead thread's listeners are closed, its queued connections reset and its mappings freed", async () => {
@@ -119,4 +124,11 @@ test("a dead thread's listeners are closed, its queued connections reset and its
   expect(mappings().filter((line) => mapped.includes(line))).toEqual([]);
   expect(await ended).toBe("ECONNRESET");
   expect([listens(ports[0]), listens(ports[2])]).toEqual([false, false]);
+});
+
+test("a terminated thread reports its exit, so that its listeners can be closed", async () => {
+  const ports = [await freePort(), await freePort(), await freePort()] as const;
+  const { left, end } = await serve(ports);
+  await end();
+  expect([closeLeftBehind(left), listens(ports[0])]).toEqual([4, false]);
 });

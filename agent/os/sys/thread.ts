@@ -4,10 +4,13 @@ import { isBun } from "./runtime.ts";
 
 export interface ThreadPort<In, Out> {
   send(message: Out): void;
-  /** Terminates the thread. onExit follows once none of its code is running. */
-  end(reason: string): void;
-  /** Minimum delay between end() and onExit. */
-  readonly exitDelayMs?: number;
+  /**
+   * Terminates the thread. onExit follows once none of its code is running, which may be never.
+   * Under Deno it also needs `tid`, the kernel's id of the thread.
+   */
+  end(reason: string, tid: number | undefined): void;
+  /** A stalled thread that still runs this long after end() cannot be terminated. */
+  readonly exitTimeoutMs: number;
   stop(): void;
   readonly events: { onMessage(message: In): void; onExit(reason: string): void };
 }
@@ -24,10 +27,11 @@ function workerUrl(name: "main" | "compiler" = "main"): URL {
 }
 
 /**
- * Deno does not report a thread's exit. A thread that threw has already stopped, but one terminated
- * while running has been seen to continue for six seconds.
+ * Deno terminates a thread only when it returns to the event loop. Waiting longer for a stalled
+ * one would only keep its clients waiting (ADR 146).
  */
-const DENO_ENDS_WITHIN_MS = 8_000;
+const EXIT_TIMEOUT_MS = isBun ? 2_000 : 250;
+const EXIT_POLL_MS = 20;
 
 /**
  * Creates a worker that can run a Loop. Deno's scheduler (tokio) queues a task that another thread
@@ -87,17 +91,26 @@ function portOf<In, Out>(
   return {
     events,
     send: (message) => worker.postMessage(message),
-    end: (reason) => {
+    end: (reason, tid) => {
       failure ??= reason;
       worker.terminate();
-      if (!isBun) setTimeout(ended, DENO_ENDS_WITHIN_MS).unref();
+      if (!isBun && tid !== undefined) pollExit(tid, ended);
     },
-    exitDelayMs: isBun ? 0 : DENO_ENDS_WITHIN_MS,
+    exitTimeoutMs: EXIT_TIMEOUT_MS,
     stop: () => {
       hasEnded = true;
       worker.terminate();
     },
   };
+}
+
+/** Deno does not report a thread's exit, so this asks the kernel. */
+function pollExit(tid: number, onExit: () => void): void {
+  // A static import would delay prepareThread() under Bun.
+  const { existsSync } = process.getBuiltinModule("node:fs");
+  const poll = (): void =>
+    existsSync(`/proc/self/task/${tid}`) ? pollExit(tid, onExit) : onExit();
+  setTimeout(poll, EXIT_POLL_MS).unref();
 }
 
 /**

@@ -12,8 +12,8 @@ export interface DenoMesh {
   readonly hosts: readonly string[];
 }
 
-/** Not `web`: step 9 of the check stalls a thread there, and Deno takes 8 s longer to replace it. */
-const MIXED_HOSTS = ["stock", "south", "east"];
+/** The check injects most of its faults on `web`. */
+const MIXED_HOSTS = ["web", "north", "east"];
 const SCRIPT = "dist/meshctl-deno";
 /** Paths inside every host. */
 export const DENO_IN_HOST = `${RUN_DIRECTORY}/bin/deno`;

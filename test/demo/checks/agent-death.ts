@@ -2,12 +2,14 @@
 // unaffected, and no mesh traffic goes out in plaintext meanwhile. Then one of its threads throws,
 // and one stalls.
 
+import { readFileSync } from "node:fs";
 import {
   agentSnapshot,
   agentStatus,
   injectThreadFault,
   isAgentReady,
 } from "../../../cli/demo/lab/agents.ts";
+import { isRunning } from "../../../cli/demo/lab/daemon.ts";
 import { startLoad } from "../../../cli/demo/lab/programs.ts";
 import { logPath } from "../../../cli/demo/lab/run-directory.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
@@ -36,7 +38,7 @@ const APP_PORTS = [HTTP_PORT, 9081, ECHO_PORT];
 
 export const agentDeath: Step = {
   number: 9,
-  claim: "a killed agent recovers, and a failed thread is replaced without a restart",
+  claim: "a killed agent recovers, and a failed thread is replaced",
   async run(context) {
     const { demo } = context;
     demo.agentOptions = ["--test-faults"];
@@ -143,11 +145,10 @@ function assertNoPlaintext(flows: readonly Flow[]): number {
 
 /**
  * Makes one thread throw and one stall. Both must be replaced in the same process, and no client
- * may hang meanwhile.
+ * may hang meanwhile. Deno cannot stop a stalled thread, so there the agent must exit instead.
  */
 async function injectThreadFaults(context: CheckContext): Promise<string> {
   const figures: string[] = [];
-  const pid = (await agentStatus(web))?.pid;
   for (const kind of ["throw", "stall"] as const) {
     context.log(`injecting a ${kind} into a data thread`);
     const watches = await watchCarried(context);
@@ -155,10 +156,9 @@ async function injectThreadFaults(context: CheckContext): Promise<string> {
     try {
       const harmedAtMs = Date.now();
       await injectThreadFault(web, 0, kind);
-      await until(`thread 0 to be replaced after a ${kind}`, GIVES_UP_MS, async () => {
-        const status = await agentStatus(web);
-        return (status?.threadsReplaced ?? 0) > figures.length && (await isAgentReady(web));
-      });
+      const mustExit = kind === "stall" && context.demo.lab.usesDeno(web);
+      if (mustExit) await restartAfterExit(context);
+      else await untilReplaced(context, figures.length + 1);
       const replacedMs = Date.now() - harmedAtMs;
       for (const watch of carried) await watch.untilSeen("200", Date.now(), GIVES_UP_MS);
       await Promise.all(carried.map((watch) => watch.stop()));
@@ -170,15 +170,35 @@ async function injectThreadFaults(context: CheckContext): Promise<string> {
       );
       assertThat(hanging.length === 0, () => `a ${kind} left hanging: ${hanging.join(", ")}`);
       figures.push(
-        `${kind}: replaced after ${replacedMs} ms (${seen.map(formatOutcomes).join(" and ")})`,
+        `${kind}: ${mustExit ? "agent restarted" : "replaced"} after ${replacedMs} ms (${seen.map(formatOutcomes).join(" and ")})`,
       );
     } finally {
       await Promise.all(carried.map((watch) => watch.stop()));
     }
   }
+  return figures.join("; ");
+}
+
+/** Waits until the same process has replaced `count` threads. */
+async function untilReplaced({ demo }: CheckContext, count: number): Promise<void> {
+  await until(`replacement ${count} of thread 0`, GIVES_UP_MS, async () => {
+    const status = await agentStatus(web);
+    return (status?.threadsReplaced ?? 0) >= count && (await isAgentReady(web));
+  });
   assertThat(
-    (await agentStatus(web))?.pid === pid,
+    (await agentStatus(web))?.pid === demo.agentOn(web).pid,
     () => "the process was replaced, not the thread",
   );
-  return figures.join("; ");
+}
+
+/** Starts the agent again once it has exited by itself, like systemd's Restart=always. */
+async function restartAfterExit({ demo }: CheckContext): Promise<void> {
+  const agent = demo.agentOn(web);
+  await until("the agent to exit", GIVES_UP_MS, async () => !isRunning(agent.pid ?? 0));
+  assertThat(
+    readFileSync(logPath(`agent-${web.name}`), "utf8").includes("stalled and cannot be terminated"),
+    () => "the agent exited without reporting the stalled thread",
+  );
+  await agent.start();
+  await until("the restarted agent", GIVES_UP_MS, () => isAgentReady(web));
 }
