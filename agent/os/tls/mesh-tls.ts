@@ -23,7 +23,7 @@ import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./a
 import { ChainExpiries } from "./chain-expiry.ts";
 import { DialQueue } from "./dial-queue.ts";
 import { chainRefusal, peerIdentity } from "./mesh-certificate.ts";
-import { MeshSessions, SESSIONS_MAX } from "./session-cache.ts";
+import { allowsResumption, MeshSessions, SESSIONS_MAX } from "./session-cache.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
 import {
   type Dialling,
@@ -104,6 +104,7 @@ export class MeshTls {
   /** The leaf certificate of each context. */
   #leaves = new Map<string, string>();
   readonly #sessions: MeshSessions;
+  #allowsResumption = false;
   readonly #handshakeQueue: HandshakeQueue;
   readonly #dialQueue: DialQueue;
   readonly #sources: OwnSources;
@@ -159,6 +160,8 @@ export class MeshTls {
     if (isTrustNew || [...leaves].some(([one, leaf]) => this.#leaves.get(one) !== leaf)) {
       this.#generation++;
       this.#sessions.clear();
+      const issuers = keys.identities.flatMap(({ certificates }) => certificates.slice(1));
+      this.#allowsResumption = [...issuers, ...keys.trustBundle].every(allowsResumption);
     }
     this.#leaves = leaves;
     this.#trust = keys.trustBundle;
@@ -420,7 +423,7 @@ export class MeshTls {
       HANDLERS.close(socket, error);
     },
     session: ({ data: { dialling } }, given) => {
-      if (dialling !== undefined) dialling.issued = given;
+      if (dialling !== undefined && this.#allowsResumption) dialling.issued = given;
     },
     data: (socket, chunk) => {
       const stream = socket.data;

@@ -36,3 +36,18 @@ export class MeshSessions {
     this.#sessions.clear();
   }
 }
+
+/** DER of the OIDs of name constraints, RSA-PSS and P-521. */
+const NEED_FULL_HANDSHAKE = ["0603551d1e", "06092a864886f70d01010a", "06052b81040023"];
+const SUBJECT_KEY_IDENTIFIER = "0603551d0e";
+
+/**
+ * Whether every peer can verify a resumed session under this CA (PEM). Deno resumes sessions even
+ * after its roots have changed, and must then reset a client whose chain it cannot verify again
+ * (tls-verdict.ts). test/deno/resumed-chains.test.ts compares both.
+ */
+export function allowsResumption(caPem: string): boolean {
+  const der = Buffer.from(caPem.split("-----")[2] ?? "", "base64");
+  const has = (oid: string): boolean => der.includes(oid, 0, "hex");
+  return has(SUBJECT_KEY_IDENTIFIER) && !NEED_FULL_HANDSHAKE.some(has);
+}

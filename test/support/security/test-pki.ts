@@ -23,6 +23,7 @@ export async function testCa(name = "test root"): Promise<TestCa> {
     keys,
     extensions: [
       new x509.BasicConstraintsExtension(true, undefined, true),
+      await x509.SubjectKeyIdentifierExtension.create(keys.publicKey),
       new x509.KeyUsagesExtension(
         x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign,
         true,
