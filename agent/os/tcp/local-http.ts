@@ -36,6 +36,8 @@ export interface LocalServer {
 
 /** Timeout for a complete request, from the connect or the previous response. */
 const REQUEST_MS = 5_000;
+/** One extra wait. After a stall of this thread, timers run before it reads a punctual request. */
+const FINAL_READ_MS = 100;
 /**
  * A further connection evicts the oldest one of the address that has the most, unless its response
  * is still being prepared.
@@ -67,12 +69,9 @@ export function serveLocally(
   const send = sender();
   let isClosed = false;
   const limit = (socket: Socket): void => {
+    const after = (ms: number, run: () => void) => deadlines.set(socket, setTimeout(run, ms));
     if (isClosed && served.has(socket)) socket.end();
-    else
-      deadlines.set(
-        socket,
-        setTimeout(() => socket.destroy(), REQUEST_MS),
-      );
+    else after(REQUEST_MS, () => after(FINAL_READ_MS, () => socket.destroy()));
   };
   const unlimit = (socket: Socket): void => {
     clearTimeout(deadlines.get(socket));
