@@ -54,7 +54,8 @@ function bundle(...args: readonly string[]): void {
     ...args,
     ...[MAIN, ...WORKERS].map((entry) => `${entry}.ts`),
   ];
-  const { success } = Bun.spawnSync(command, { stdout: "inherit", stderr: "inherit" });
+  // Standard output only lists the chunks.
+  const { success } = Bun.spawnSync(command, { stdout: "ignore", stderr: "inherit" });
   if (!success) throw new Error("build failed: see the messages above");
 }
 
