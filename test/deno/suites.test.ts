@@ -23,7 +23,7 @@ function underDeno(deno: string): void {
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
   /**
-   * Runs the files under Deno and under this test's runtime. Expects the same number of passes,
+   * Runs the files under Deno. Expects as many passes as Bun finds tests in them,
    * minus the tests named in `skipped`.
    */
   function suites(files: readonly string[], skipped: readonly string[] = []): string {
@@ -40,24 +40,23 @@ function underDeno(deno: string): void {
     const output = ran.stdout + ran.stderr;
     if (ran.status !== 0) throw new Error(output);
     expect(/^(\d+) passed, 0 failed$/m.exec(output)?.[1]).toBe(
-      String(passHere(files) - skipped.length),
+      String(countTests(files) - skipped.length),
     );
     return output;
   }
 
-  function passHere(files: readonly string[]): number {
-    const ran = spawnSync(
-      process.execPath,
-      ["test", "--timeout", "180000", ...files.map((file) => `./${file}`)],
-      {
-        encoding: "utf8",
-        env: { ...process.env, IRONMESH_POISON: "1" },
-      },
-    );
-    const count = /^ *(\d+) pass$/m.exec(ran.stderr)?.[1];
-    if (ran.status !== 0 || count === undefined) throw new Error(ran.stdout + ran.stderr);
+  /** Runs none of them, because the tier already runs these files under Bun. */
+  function countTests(files: readonly string[]): number {
+    const args = ["test", "-t", "^$", ...files.map((file) => `./${file}`)];
+    const { stdout, stderr } = spawnSync(process.execPath, args, { encoding: "utf8" });
+    const count = /\(skipping (\d+) tests?\)/.exec(stderr)?.[1];
+    if (count === undefined) throw new Error(stdout + stderr);
     return Number(count);
   }
+
+  test("a thread's exit is reported, and the admin socket survives a stall", () => {
+    suites(["agent/os/loop/leaked-fds.test.ts", "test/deno/stalled-admin.test.ts"]);
+  });
 
   test("the plug-in sandbox, proxy-wasm and Lua pass their own suites", () => {
     const names = ["budgets", "isolation", "lua", "wasm"];

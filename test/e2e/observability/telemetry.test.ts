@@ -1,5 +1,5 @@
 // Traces, metrics and logs of real agents reach an OpenTelemetry Collector behind TLS, and `meshctl logs` follows two hosts.
-// test/deno/mesh.test.ts runs this file under Deno too.
+// test/deno/mesh-observability.test.ts runs this file under Deno too.
 import { afterAll, beforeAll, expect } from "bun:test";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

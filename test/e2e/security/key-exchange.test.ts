@@ -9,7 +9,7 @@ import { WireCapture } from "../support/wire-capture.ts";
 
 /** From IANA's registry "TLS Supported Groups". */
 const GROUPS = { X25519: 0x001d, X25519MLKEM768: 0x11ec };
-/** Deno prefers X25519, and ignores `ecdhCurve`. test/deno/mesh.test.ts sets the variable. */
+/** Deno prefers X25519, and ignores `ecdhCurve`. test/deno/mesh-suite.ts sets the variable. */
 const EXPECTED = process.env["IRONMESH_TEST_RUNTIME"] === "deno" ? "X25519" : "X25519MLKEM768";
 
 const can = await canRun("key exchange");

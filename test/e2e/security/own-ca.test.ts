@@ -18,7 +18,7 @@ import { Mesh } from "../support/mesh.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
 const can = await canRun("an operator's CA");
-/** test/deno/mesh.test.ts sets the variable. */
+/** test/deno/mesh-suite.ts sets the variable. */
 const isDeno = process.env["IRONMESH_TEST_RUNTIME"] === "deno";
 /** It must outlast a server's restart, which takes over 10 s under Deno on a busy machine. */
 const LIFETIME_SECONDS = isDeno ? 40 : 20;

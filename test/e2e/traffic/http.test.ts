@@ -1,5 +1,5 @@
 // Tests HTTP/1.1 through two real agents, their redirects and mTLS, with the client and app
-// behaviour that RFC 9112 allows. Also has the fast tier's UDP tests. test/deno/mesh.test.ts
+// behaviour that RFC 9112 allows. Also has the fast tier's UDP tests. test/deno/mesh-traffic.test.ts
 // selects tests here by the first words of their names.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";

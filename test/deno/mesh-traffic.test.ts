@@ -1,0 +1,44 @@
+// Runs a sample of the traffic tests of test/e2e in a mesh under Deno.
+import { expect, test } from "bun:test";
+import { prepareSuites } from "./mesh-suite.ts";
+
+const suite = await prepareSuites();
+
+if (suite !== undefined) {
+  test("requests of every shape pass between two hosts, by redirect, name and mTLS", () => {
+    expect(suite("traffic/http", "^(requests|bodies|ends)")).toBeGreaterThanOrEqual(8);
+  });
+
+  test("connections and the server session pass a path MTU black hole", () => {
+    expect(suite("traffic/path-mtu", "both directions.*passes new")).toBe(1);
+  });
+
+  test("TCP sockets behave as without a mesh", () => {
+    expect(suite("traffic/socket-behavior")).toBe(6);
+  });
+
+  test("datagrams keep their DSCP, ECN, TTL and boundaries", () => {
+    expect(suite("traffic/datagram-behavior", "IPv4.*same DSCP")).toBe(1);
+  });
+
+  test("an agent checks requests with a rate limit service", () => {
+    expect(suite("traffic/rate-limit-service", "^concurrent")).toBe(1);
+  });
+
+  test("a gateway terminates client TLS and forwards over mTLS", () => {
+    expect(suite("gateways/gateways", "^an agent at the edge (serves|ends|carries)")).toBe(3);
+  });
+
+  test("datagrams reach a service outside the mesh", () => {
+    expect(suite("traffic/http", "^datagrams to a service outside the mesh")).toBe(1);
+  });
+
+  test("a name that the mesh answers for keeps its undeclared TCP and UDP ports", () => {
+    const pattern = "ServiceEntry declares one|nft redirect reaches the undeclared ports";
+    expect(suite("traffic/names", pattern)).toBe(2);
+  });
+
+  test("mesh-wide rate limits hold, and survive a crash of the server", () => {
+    expect(suite("traffic/quotas")).toBe(4);
+  });
+}
