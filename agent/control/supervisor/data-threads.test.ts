@@ -82,7 +82,7 @@ class FakeThread implements ThreadHandle {
   #untaken = 0;
   isStopped = false;
   ended: string | undefined;
-  readonly exitTimeoutMs = 2_000;
+  isInterruptible = true;
 
   constructor(events: ThreadEvents) {
     this.events = events;
@@ -379,6 +379,15 @@ test("a thread that cannot be ended ends the agent", () => {
   expect(unable).toEqual([]);
   clock.pass(200);
   expect(unable).toEqual([expect.stringContaining("cannot be terminated")]);
+});
+
+test("a stalled thread that the runtime cannot interrupt ends the agent, and is not replaced", () => {
+  const { clock, unable, spawned, thread } = start(1);
+  thread(0).isInterruptible = false;
+  thread(0).iterate();
+  clock.until(() => unable.length > 0);
+  expect(unable).toEqual([expect.stringContaining("cannot be terminated")]);
+  expect([thread(0).ended, spawned.length]).toEqual([undefined, 1]);
 });
 
 test("a stalled thread is replaced if its exit event is queued after an overdue timer", () => {

@@ -45,6 +45,8 @@ import { ThreadRecords } from "./thread-records.ts";
 
 /** Index of the thread that resolves host names and sends heartbeats. */
 const FIRST = 0;
+/** A thread that does not exit within this time cannot be replaced, so the process exits. */
+const END_WITHIN_MS = 2_000;
 /**
  * One extra wait: timers run before messages are read, so the thread's exit event may still be
  * queued.
@@ -52,6 +54,8 @@ const FIRST = 0;
 const FINAL_CHECK_MS = 50;
 const STOP_WITHIN_MS = 500;
 const REPLY_TIMEOUT_MS = 1_000;
+const CANNOT_TERMINATE =
+  "a data thread stalled and cannot be terminated, so the agent exits: that is a bug, report it with this log";
 
 /** No thread has id 0, so a thread that has not started counts as blocked. */
 const activityOf = ({ tid }: Thread) => threadActivity(tid ?? 0);
@@ -138,26 +142,27 @@ export class DataThreads {
 
   #endStalled(thread: Thread): void {
     if (thread.isEnding) return;
+    if (!thread.handle.isInterruptible) {
+      // An additional thread may load slowly on a busy host, and no client waits for it.
+      if (thread.stage !== "loads") this.#deps.onFatal(new Error(CANNOT_TERMINATE));
+      return;
+    }
     thread.isEnding = true;
     thread.handle.end(
       `it stalled: its event loop made no progress for ${(STALLED_POLLS_MAX * POLL_INTERVAL_MS) / 1000} s`,
       thread.tid,
     );
     thread.stallDetector.countCpuFrom(activityOf(thread));
-    this.#awaitEnd(thread, thread.handle.exitTimeoutMs);
+    this.#awaitEnd(thread, END_WITHIN_MS);
   }
 
   #awaitEnd(thread: Thread, afterMs: number): void {
     this.#deps.timers.after(afterMs, () => {
       if (!this.#threads.includes(thread)) return;
       if (thread.stallDetector.isStarved(activityOf(thread)))
-        return this.#awaitEnd(thread, thread.handle.exitTimeoutMs);
+        return this.#awaitEnd(thread, END_WITHIN_MS);
       if (afterMs > FINAL_CHECK_MS) return this.#awaitEnd(thread, FINAL_CHECK_MS);
-      this.#deps.onFatal(
-        new Error(
-          "a data thread stalled and cannot be terminated, so the agent exits: that is a bug, report it with this log",
-        ),
-      );
+      this.#deps.onFatal(new Error(CANNOT_TERMINATE));
     });
   }
 
@@ -323,9 +328,10 @@ export class DataThreads {
         thread.isDrained = true;
         this.#notifyRevoked();
         thread.resources = message.resources;
-        if (this.#whenDrained === undefined)
+        if (this.#whenDrained === undefined) {
+          thread.isEnding = true; // its counter stops before its exit is reported
           thread.handle.end("it has nothing left to do", thread.tid);
-        else if (this.#isShrinking) this.shrink();
+        } else if (this.#isShrinking) this.shrink();
         this.#notifyDrained();
         return;
       case "serving":

@@ -332,8 +332,8 @@ export interface ThreadHandle {
   send(message: ToThread): void;
   /** Terminates the thread, whose kernel id is `tid`. onExit follows once it has stopped. */
   end(reason: string, tid: number | undefined): void;
-  /** A stalled thread that does not exit within this time cannot be replaced, so the process exits. */
-  readonly exitTimeoutMs: number;
+  /** False if end() takes effect only when the thread returns to its event loop. */
+  readonly isInterruptible: boolean;
   stop(): void;
 }
 export interface ThreadEvents {

@@ -9,8 +9,8 @@ export interface ThreadPort<In, Out> {
    * Under Deno it also needs `tid`, the kernel's id of the thread.
    */
   end(reason: string, tid: number | undefined): void;
-  /** A stalled thread that still runs this long after end() cannot be terminated. */
-  readonly exitTimeoutMs: number;
+  /** False if end() takes effect only when the thread returns to its event loop. */
+  readonly isInterruptible: boolean;
   stop(): void;
   readonly events: { onMessage(message: In): void; onExit(reason: string): void };
 }
@@ -26,11 +26,6 @@ function workerUrl(name: "main" | "compiler" = "main"): URL {
     : new URL(`./agent/thread/${name}.js`, here);
 }
 
-/**
- * Deno terminates a thread only when it returns to the event loop. Waiting longer for a stalled
- * one would only keep its clients waiting (ADR 146).
- */
-const EXIT_TIMEOUT_MS = isBun ? 2_000 : 250;
 const EXIT_POLL_MS = 20;
 
 /**
@@ -96,7 +91,7 @@ function portOf<In, Out>(
       worker.terminate();
       if (!isBun && tid !== undefined) pollExit(tid, ended);
     },
-    exitTimeoutMs: EXIT_TIMEOUT_MS,
+    isInterruptible: isBun,
     stop: () => {
       hasEnded = true;
       worker.terminate();
