@@ -54,6 +54,8 @@ const END_WITHIN_MS = 2_000;
 const FINAL_CHECK_MS = 50;
 const STOP_WITHIN_MS = 500;
 const REPLY_TIMEOUT_MS = 1_000;
+const CANNOT_TERMINATE =
+  "a data thread stalled and cannot be terminated, so the agent exits: that is a bug, report it with this log";
 
 /** No thread has id 0, so a thread that has not started counts as blocked. */
 const activityOf = ({ tid }: Thread) => threadActivity(tid ?? 0);
@@ -140,12 +142,18 @@ export class DataThreads {
 
   #endStalled(thread: Thread): void {
     if (thread.isEnding) return;
+    if (!thread.handle.isInterruptible) {
+      // An additional thread may load slowly on a busy host, and no client waits for it.
+      if (thread.stage !== "loads") this.#deps.onFatal(new Error(CANNOT_TERMINATE));
+      return;
+    }
     thread.isEnding = true;
     thread.handle.end(
       `it stalled: its event loop made no progress for ${(STALLED_POLLS_MAX * POLL_INTERVAL_MS) / 1000} s`,
+      thread.tid,
     );
     thread.stallDetector.countCpuFrom(activityOf(thread));
-    this.#awaitEnd(thread, END_WITHIN_MS + (thread.handle.exitDelayMs ?? 0));
+    this.#awaitEnd(thread, END_WITHIN_MS);
   }
 
   #awaitEnd(thread: Thread, afterMs: number): void {
@@ -154,11 +162,7 @@ export class DataThreads {
       if (thread.stallDetector.isStarved(activityOf(thread)))
         return this.#awaitEnd(thread, END_WITHIN_MS);
       if (afterMs > FINAL_CHECK_MS) return this.#awaitEnd(thread, FINAL_CHECK_MS);
-      this.#deps.onFatal(
-        new Error(
-          "a data thread stalled and cannot be terminated, so the agent exits: that is a bug, report it with this log",
-        ),
-      );
+      this.#deps.onFatal(new Error(CANNOT_TERMINATE));
     });
   }
 
@@ -324,8 +328,10 @@ export class DataThreads {
         thread.isDrained = true;
         this.#notifyRevoked();
         thread.resources = message.resources;
-        if (this.#whenDrained === undefined) thread.handle.end("it has nothing left to do");
-        else if (this.#isShrinking) this.shrink();
+        if (this.#whenDrained === undefined) {
+          thread.isEnding = true; // its counter stops before its exit is reported
+          thread.handle.end("it has nothing left to do", thread.tid);
+        } else if (this.#isShrinking) this.shrink();
         this.#notifyDrained();
         return;
       case "serving":
@@ -567,7 +573,7 @@ export class DataThreads {
     for (const thread of this.#threads) {
       if (!thread.isDrained || thread.isEnding || thread.config.index === FIRST) continue;
       thread.isEnding = true;
-      thread.handle.end("it has no connection left");
+      thread.handle.end("it has no connection left", thread.tid);
     }
   }
   /** After handOver(): resets all connections. */
