@@ -10,7 +10,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
-import { reportConfirmations } from "../../client/confirmations.ts";
+import { reportConfirmations, withdrawnGrantWarning } from "../../client/confirmations.ts";
 import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { removeHost } from "./host.ts";
@@ -70,6 +70,7 @@ async function revoke(
     change: options.reissue ? "reissue" : "remove",
     serviceAccounts,
   });
+  if (!options.reissue) cli.terminal.err(withdrawnGrantWarning(host));
   const hosts = await reportConfirmations(client, cli.terminal);
   await print(cli.terminal, options.output, { host, revoked: serviceAccounts, ...hosts }, () => ({
     columns: [],

@@ -11,7 +11,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
-import { reportConfirmations } from "../../client/confirmations.ts";
+import { reportConfirmations, withdrawnGrantWarning } from "../../client/confirmations.ts";
 import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { parseAccount } from "./token-create.ts";
@@ -83,6 +83,7 @@ async function changeGrant(
   const response = await client.changeGrant(host, request);
   const { serviceAccounts, isChanged } = response;
   const mayRevoke = isChanged && request.change !== "add";
+  if (mayRevoke) cli.terminal.err(withdrawnGrantWarning(host));
   const hosts = mayRevoke ? await reportConfirmations(client, cli.terminal) : {};
   await print(cli.terminal, options.output, { ...response, ...hosts }, () => ({
     columns: [],
