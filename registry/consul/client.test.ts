@@ -7,7 +7,7 @@ import { join } from "node:path";
 import type { ConsulAccess } from "../../agent/io/consul/access.ts";
 import { ConsulFailure } from "../../agent/io/consul/failure.ts";
 import { consulCertificate } from "../../test/support/security/consul-certificates.ts";
-import { opensslCa } from "../../test/support/security/openssl-ca.ts";
+import { lacksOpenssl, opensslCa } from "../../test/support/security/openssl-ca.ts";
 import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
 import { CHECK_ID, ConsulNodes, type DesiredNode } from "../catalog/consul-nodes.ts";
 import { openConsulClient } from "../store/open-consul.ts";
@@ -15,7 +15,7 @@ import { ConsulCatalogApi } from "./catalog-api.ts";
 import { ConsulClient } from "./client.ts";
 import { RELOAD_INTERVAL_MS, ROTATION_GRACE_MS, reloadingCredentials } from "./credentials.ts";
 
-const { afterAll, beforeAll, test } = consulSuite();
+const { afterAll, beforeAll, test } = consulSuite(lacksOpenssl());
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-consul-client-"));
 let consul: TestConsul;
 type Files = ReturnType<typeof consulCertificate>;

@@ -3,6 +3,7 @@ import { afterAll, expect, test } from "bun:test";
 import { createServer as createHttp } from "node:http";
 import { createServer as createHttp2, type ServerHttp2Stream } from "node:http2";
 import { type AddressInfo, createServer, type Server } from "node:net";
+import { isSkipped, needsProgram } from "../../../test/support/base/skip.ts";
 import type { ReadinessProbe } from "../../api/schema/probe.ts";
 import { runProbe } from "./run-probe.ts";
 
@@ -80,19 +81,29 @@ test("grpc: only SERVING for the requested service is ready", async () => {
   expect(await check({ grpc: { port, service: "b" } })).toBe("does not report SERVING");
 });
 
-test("exec: exit code 0 is ready; without privileges, and only where the host allows it", async () => {
-  const run = (...command: string[]) => check({ exec: { command } });
-  expect(await run("true")).toBeUndefined();
-  expect(await run("sh", "-c", "exit 3")).toBe("exit code 3");
-  expect(await run("ironmesh-no-such-program")).toStartWith("exit code");
-  expect(await run("grep", "-q", "NoNewPrivs:.1", "/proc/self/status")).toBeUndefined();
-  expect(await run("grep", "-q", "CapAmb:.0000000000000000", "/proc/self/status")).toBeUndefined();
-  const refused = await check({ exec: { command: ["true"] } }, 1_000, { ...HOST, mayExec: false });
-  expect(refused).toContain("--exec-probes");
-});
+test.skipIf(isSkipped("exec probes", needsProgram("setpriv")))(
+  "exec: exit code 0 is ready; without privileges, and only where the host allows it",
+  async () => {
+    const run = (...command: string[]) => check({ exec: { command } });
+    expect(await run("true")).toBeUndefined();
+    expect(await run("sh", "-c", "exit 3")).toBe("exit code 3");
+    expect(await run("ironmesh-no-such-program")).toStartWith("exit code");
+    expect(await run("grep", "-q", "NoNewPrivs:.1", "/proc/self/status")).toBeUndefined();
+    expect(
+      await run("grep", "-q", "CapAmb:.0000000000000000", "/proc/self/status"),
+    ).toBeUndefined();
+    expect(await check({ exec: { command: ["sleep", "60"] } }, 100)).toBe(
+      "no answer within 100 ms",
+    );
+    const refused = await check({ exec: { command: ["true"] } }, 1_000, {
+      ...HOST,
+      mayExec: false,
+    });
+    expect(refused).toContain("--exec-probes");
+  },
+);
 
 test("an app that does not respond in time is not ready", async () => {
   const port = await listen(createServer(() => {}));
   expect(await check({ httpGet: { port } }, 100)).toBe("no answer within 100 ms");
-  expect(await check({ exec: { command: ["sleep", "60"] } }, 100)).toBe("no answer within 100 ms");
 });

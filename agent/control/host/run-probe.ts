@@ -131,7 +131,7 @@ const run =
       detached: true, // own process group, so that its children are killed with it
       env: { PATH: "/usr/local/bin:/usr/bin:/bin", LC_ALL: "C" },
     });
-    child.on("error", (error) => end(reasonOf(error)));
+    child.on("error", (error) => end(`cannot start ${program} of util-linux: ${reasonOf(error)}`));
     child.on("exit", (code) => end(code === 0 ? undefined : `exit code ${code}`));
     return () => {
       if (child.exitCode !== null || child.pid === undefined) return;

@@ -4,6 +4,7 @@ import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { X509Certificate } from "node:crypto";
 import * as x509 from "@peculiar/x509";
+import { lacksOpenssl } from "../../../test/support/security/openssl-ca.ts";
 import { describeCertificate } from "./client-certificate.ts";
 
 const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
@@ -68,7 +69,7 @@ test("a certificate with too many names is described by its hash alone", async (
   expect((await describeNew([{ CN: ["ann"] }], many)).text).toMatch(/^Hash=[0-9a-f]{64}$/);
 });
 
-test("the subject is formatted as by openssl", async () => {
+test.skipIf(lacksOpenssl())("the subject is formatted as by openssl", async () => {
   const arcs = [
     3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15, 16, 17, 18, 20, 41, 42, 43, 44, 45, 46, 65, 72,
   ];

@@ -31,12 +31,14 @@ export const lacksConsul = (): boolean =>
   isSkipped("Consul", EXECUTABLE ? undefined : NEEDS_CONSUL);
 
 /** For a file whose hooks need Consul. Bun runs a file's hooks even if it skips every test. */
-export const consulSuite = (): {
+export const consulSuite = (
+  lacksOtherProgram = false,
+): {
   test: typeof test;
   beforeAll: typeof beforeAll;
   afterAll: typeof afterAll;
 } =>
-  lacksConsul()
+  lacksConsul() || lacksOtherProgram
     ? { test: test.skip, beforeAll() {}, afterAll() {} }
     : { test, beforeAll, afterAll };
 
