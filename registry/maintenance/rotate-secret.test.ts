@@ -5,8 +5,9 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { skipFileIf } from "../../test/support/base/skip-file.ts";
 import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
+import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 import { readChange } from "../changes/undo-log.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { MESH_SECRET_FILE, type MeshKeys, openMeshKeys } from "../keys/mesh-secret.ts";
@@ -16,7 +17,7 @@ import { openConsulStore } from "../store/open-consul.ts";
 import { openEmbeddedStore } from "../store/open-embedded.ts";
 import { rotateMeshSecret } from "./rotate-secret.ts";
 
-const { afterAll, beforeAll, test } = consulSuite();
+const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 type Config = Parameters<typeof rotateMeshSecret>[0];
 
 const POLICY = {

@@ -6,7 +6,8 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ConsulFailure } from "../../agent/io/consul/failure.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
-import { consulSuite, lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
+import { skipFileIf } from "../../test/support/base/skip-file.ts";
+import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { readAuditPage } from "./audit/reader.ts";
@@ -17,7 +18,7 @@ import { openConsulClient } from "./open-consul.ts";
 import { Sealer } from "./seal.ts";
 import { type Commit, StoreUnavailable, UNDO_CHANGES_MAX } from "./store.ts";
 
-const { afterAll, beforeAll, test } = consulSuite();
+const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const SEAL_KEY = new Uint8Array(32).fill(7);
 let server: StoreConsul;
 beforeAll(async () => {

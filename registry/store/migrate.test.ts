@@ -5,12 +5,13 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { skipFileIf } from "../../test/support/base/skip-file.ts";
 import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
+import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 import { migrateServer } from "../main.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 
-const { afterAll, beforeAll, test } = consulSuite();
+const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const TRUST_DOMAIN = "mesh.test";
 const root = mkdtempSync(join(tmpdir(), "ironmesh-migrate-"));
 const stateDir = join(root, "server");

@@ -10,13 +10,14 @@ import type { CatalogEndpoint, JoinResponse, UnitBody } from "../../agent/api/se
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
+import { skipFileIf } from "../../test/support/base/skip-file.ts";
 import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";
-import { consulSuite } from "../../test/support/server/consul.ts";
+import { lacksConsul } from "../../test/support/server/consul.ts";
 import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 import { openConsulClient } from "../store/open-consul.ts";
 
-const { afterAll, beforeAll, test } = consulSuite();
+const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const TRUST_DOMAIN = "mesh.test";
 const WITHIN_MS = 40_000;
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-catalog-consul-"));

@@ -5,11 +5,12 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { HostsResponse, TokensResponse } from "../../agent/api/operator/operator-api.ts";
 import { NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session/session.ts";
+import { skipFileIf } from "../../test/support/base/skip-file.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
-import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
+import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 import { GroupServer } from "../../test/support/server/group-server.ts";
 
-const { afterAll, beforeAll, test } = consulSuite();
+const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const root = mkdtempSync(join(tmpdir(), "ironmesh-groups-consul-"));
 let consul: TestConsul;
 let first: GroupServer;

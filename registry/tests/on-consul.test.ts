@@ -31,6 +31,7 @@ import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import { GROUP_SIZE, latencyIndex } from "../../agent/policy/canary-analysis.ts";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
+import { skipFileIf } from "../../test/support/base/skip-file.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
 import { browse, CLIENT, startLoginIssuer } from "../../test/support/security/login-issuer.ts";
 import {
@@ -38,7 +39,7 @@ import {
   type Credentials,
   TestAgent,
 } from "../../test/support/server/config-server-client.ts";
-import { consulSuite, TestConsul } from "../../test/support/server/consul.ts";
+import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
 import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
 import { publishToConsul } from "../catalog/consul.ts";
@@ -47,7 +48,7 @@ import { type Registry, startRegistry } from "../registry.ts";
 import { PREFIX_DEFAULT } from "../store/consul-state.ts";
 import { openConsulClient } from "../store/open-consul.ts";
 
-const { afterAll, beforeAll, test } = consulSuite();
+const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const TRUST_DOMAIN = "mesh.test";
 const root = mkdtempSync(join(tmpdir(), "ironmesh-on-consul-"));
 let consul: StoreConsul;

@@ -1,6 +1,6 @@
 // Another CA under the mesh's root claims the mesh's system identities. It even runs a real config
 // server with the same trust domain, at the address of ours.
-import { afterAll, test as anyTest, beforeAll, describe, expect } from "bun:test";
+import { describe, expect } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { renameSync } from "node:fs";
 import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
@@ -10,6 +10,7 @@ import { isEndorsed, rootOf } from "../../agent/io/trust-anchor.ts";
 import { findSuccessor } from "../../agent/pki/root-succession.ts";
 import { verifySigned } from "../../agent/pki/server-signature.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
+import { skipFileIf } from "../../test/support/base/skip-file.ts";
 import { lacksOpenssl, opensslCa } from "../../test/support/security/openssl-ca.ts";
 import { issueBy, readCa } from "../../test/support/security/other-issuer.ts";
 import { RotatingMesh } from "../../test/support/server/rotating-mesh.ts";
@@ -18,7 +19,7 @@ import { Issuer } from "../ca/issuer.ts";
 
 const trustDomain = "mesh.local";
 const [SERVER, HOST] = [serverIdentity(trustDomain), hostIdentity(trustDomain, "vm1")];
-const test = anyTest.skipIf(lacksOpenssl());
+const { afterAll, beforeAll, test } = skipFileIf(lacksOpenssl());
 const [mesh, other] = [new RotatingMesh(), new RotatingMesh()];
 let root: string;
 let sibling: string;

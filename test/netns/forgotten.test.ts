@@ -1,6 +1,7 @@
 // Tests restoring flushed conntrack entries when several connections share a source port.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { applyRedirect } from "../../agent/redirect/backends/apply.ts";
+import { skipFileIf } from "../support/base/skip-file.ts";
 import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,
@@ -13,7 +14,9 @@ import {
 const PORT = 40_000;
 const UNDECLARED_PORT = 7_999;
 
-for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
+const { afterAll, beforeAll, test } = skipFileIf(!canRun("forgotten connections"));
+
+for (const backend of BACKENDS_TRIED) {
   const plan = planned(backend, {
     endpoints: [7_001, 7_002, 7_003, 7_004, 7_005].map((port) => [PEER.ip, port]),
   });

@@ -113,9 +113,9 @@ function full(): Stage[] {
     ...UNIT_TESTS,
     suite("tests in network namespaces", files("test/netns/**/*")),
     suite("the same calls through Envoy", files("test/differential/**/*")),
-    // Both start a demo. They come last, because their many threads would slow down Ansible.
+    // These come last, because their many threads would slow down Ansible.
     suite("the demo", DEMOS),
-    suite("the same sources under Deno", files("test/deno/**/*")),
+    ...eachFile(files("test/deno/**/*")),
   ];
   return [
     [queue(1, eachFile(LOST_SERVERS))],

@@ -4,7 +4,6 @@
 // exchange must end within the agent's deadlines, and nothing may stay open, lent or counted.
 import { describe, expect, test } from "bun:test";
 import { countLeft } from "../../../test/support/base/buffer-leaks.ts";
-import { FAULT_STRIDE } from "../../../test/support/base/full-tier.ts";
 import { SCENARIOS, type Scenario } from "../../../test/support/http/exchange-scenarios.ts";
 import { Hop, type HopOptions, WAYS } from "../../../test/support/http/one-hop.ts";
 import {
@@ -137,9 +136,8 @@ describe.each(Object.entries(SCENARIOS))("%s", (_name, scenario) => {
       expect(baseline.hop.client.text).toEndWith(scenario.ends);
       expect(baseline.steps.points.length).toBeGreaterThan(5);
       baseline.steps.points.forEach((step, at) => {
-        for (const [nth, fault] of FAULTS.entries()) {
-          if ((at + nth) % FAULT_STRIDE === 0 && fits(fault, step))
-            checkFailed(scenario, baseline, { way }, at, fault);
+        for (const fault of FAULTS) {
+          if (fits(fault, step)) checkFailed(scenario, baseline, { way }, at, fault);
         }
       });
     },

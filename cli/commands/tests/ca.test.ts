@@ -1,5 +1,5 @@
 // Tests `meshctl ca` with CAs from openssl, and the issuer that reads its files.
-import { afterAll, test as anyTest, beforeAll, beforeEach, expect, setSystemTime } from "bun:test";
+import { expect, setSystemTime } from "bun:test";
 import {
   cpSync,
   existsSync,
@@ -19,6 +19,7 @@ import { Issuer } from "../../../registry/ca/issuer.ts";
 import { openMeshKeys } from "../../../registry/keys/mesh-secret.ts";
 import { openCa } from "../../../registry/main.ts";
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
+import { skipFileIf } from "../../../test/support/base/skip-file.ts";
 import {
   lacksOpenssl,
   type OpensslCaOptions,
@@ -26,7 +27,7 @@ import {
 } from "../../../test/support/security/openssl-ca.ts";
 
 const DAY_MS = 86_400_000;
-const test = anyTest.skipIf(lacksOpenssl());
+const { afterAll, beforeAll, beforeEach, test } = skipFileIf(lacksOpenssl());
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-ca-"));
 const under = (issuer?: string, options?: OpensslCaOptions) =>
   opensslCa(directory, issuer, options);

@@ -1,6 +1,5 @@
 // A real Consul server for tests, on loopback only. It has its own process, ports and data
 // directory, and optionally ACLs or TLS.
-import { afterAll, beforeAll, test } from "bun:test";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { request as httpRequest } from "node:http";
@@ -29,18 +28,6 @@ export function consulExecutable(): string {
 /** The condition for `skipIf`. */
 export const lacksConsul = (): boolean =>
   isSkipped("Consul", EXECUTABLE ? undefined : NEEDS_CONSUL);
-
-/** For a file whose hooks need Consul. Bun runs a file's hooks even if it skips every test. */
-export const consulSuite = (
-  lacksOtherProgram = false,
-): {
-  test: typeof test;
-  beforeAll: typeof beforeAll;
-  afterAll: typeof afterAll;
-} =>
-  lacksConsul() || lacksOtherProgram
-    ? { test: test.skip, beforeAll() {}, afterAll() {} }
-    : { test, beforeAll, afterAll };
 
 export interface TestConsulOptions {
   /** Enables ACLs, with default deny and a bootstrap token. */
