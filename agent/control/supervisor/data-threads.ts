@@ -150,7 +150,6 @@ export class DataThreads {
     thread.isEnding = true;
     thread.handle.end(
       `it stalled: its event loop made no progress for ${(STALLED_POLLS_MAX * POLL_INTERVAL_MS) / 1000} s`,
-      thread.tid,
     );
     thread.stallDetector.countCpuFrom(activityOf(thread));
     this.#awaitEnd(thread, END_WITHIN_MS);
@@ -177,8 +176,9 @@ export class DataThreads {
     const handle = this.#deps.spawn({
       onMessage: (message) => this.#onMessage(thread, message),
       onExit: (reason) => this.#replace(thread, reason),
+      tid: () => thread.tid,
     });
-    const thread = newThread(this.#nextSerial++, config, handle);
+    const thread: Thread = newThread(this.#nextSerial++, config, handle);
     const accessLog = this.#accessLog ?? config.accessLog;
     handle.send({ type: "start", config: { ...config, accessLog } });
     if (this.#deps.log.isDebug) handle.send({ type: "debug", isOn: true });
@@ -330,7 +330,7 @@ export class DataThreads {
         thread.resources = message.resources;
         if (this.#whenDrained === undefined) {
           thread.isEnding = true; // its counter stops before its exit is reported
-          thread.handle.end("it has nothing left to do", thread.tid);
+          thread.handle.end("it has nothing left to do");
         } else if (this.#isShrinking) this.shrink();
         this.#notifyDrained();
         return;
@@ -573,7 +573,7 @@ export class DataThreads {
     for (const thread of this.#threads) {
       if (!thread.isDrained || thread.isEnding || thread.config.index === FIRST) continue;
       thread.isEnding = true;
-      thread.handle.end("it has no connection left", thread.tid);
+      thread.handle.end("it has no connection left");
     }
   }
   /** After handOver(): resets all connections. */

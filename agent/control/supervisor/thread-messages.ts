@@ -330,8 +330,8 @@ export type FromThread =
 /** The part of a Worker that is used here. */
 export interface ThreadHandle {
   send(message: ToThread): void;
-  /** Terminates the thread, whose kernel id is `tid`. onExit follows once it has stopped. */
-  end(reason: string, tid: number | undefined): void;
+  /** Terminates the thread. onExit follows once it has stopped. */
+  end(reason: string): void;
   /** False if end() takes effect only when the thread returns to its event loop. */
   readonly isInterruptible: boolean;
   stop(): void;
@@ -339,4 +339,6 @@ export interface ThreadHandle {
 export interface ThreadEvents {
   onMessage(message: FromThread): void;
   onExit(reason: string): void;
+  /** The kernel's id of the thread, once it has started. */
+  tid(): number | undefined;
 }

@@ -36,6 +36,7 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
       if (message.type === "serving") onServing();
     },
     onExit: () => onExit(),
+    tid: () => tid,
   });
   const config = {
     index: 0,
@@ -89,7 +90,7 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
     return exited;
   };
   const end = (): Promise<void> => {
-    thread.end("a test ended it", tid);
+    thread.end("a test ended it");
     return exited;
   };
   return { left, die, end };

@@ -4,15 +4,17 @@ import { isBun } from "./runtime.ts";
 
 export interface ThreadPort<In, Out> {
   send(message: Out): void;
-  /**
-   * Terminates the thread. onExit follows once none of its code is running, which may be never.
-   * Under Deno it also needs `tid`, the kernel's id of the thread.
-   */
-  end(reason: string, tid: number | undefined): void;
+  /** Terminates the thread. onExit follows once none of its code is running, which may be never. */
+  end(reason: string): void;
   /** False if end() takes effect only when the thread returns to its event loop. */
   readonly isInterruptible: boolean;
   stop(): void;
-  readonly events: { onMessage(message: In): void; onExit(reason: string): void };
+  readonly events: {
+    onMessage(message: In): void;
+    onExit(reason: string): void;
+    /** The kernel's id of the thread, once known. Under Deno, end() reports no exit without it. */
+    tid?(): number | undefined;
+  };
 }
 
 /**
@@ -79,16 +81,21 @@ function portOf<In, Out>(
     event.preventDefault();
     failure ??= reasonIn(event.message);
     worker.terminate();
-    if (!isBun) ended();
+    if (isBun) return;
+    // Deno is still closing its own descriptors, whose numbers other threads may reuse.
+    const tid = events.tid?.();
+    if (tid === undefined) ended();
+    else pollExit(tid, ended);
   };
   // Only this event guarantees that none of the thread's code is still running.
   worker.addEventListener("close", ended);
   return {
     events,
     send: (message) => worker.postMessage(message),
-    end: (reason, tid) => {
+    end: (reason) => {
       failure ??= reason;
       worker.terminate();
+      const tid = events.tid?.();
       if (!isBun && tid !== undefined) pollExit(tid, ended);
     },
     isInterruptible: isBun,
