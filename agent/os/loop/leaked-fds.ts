@@ -65,9 +65,10 @@ function closeSockets({ epoll: known, ring }: LoopDescriptors): number {
   memory ??= mapArena(4_096);
   memory.words.set([1, 0]); // SO_LINGER with a zero timeout: close() sends a reset
   let closed = 0;
-  for (const [, number] of readFileSync(`/proc/self/fdinfo/${epoll}`, "utf8").matchAll(TARGET)) {
+  const entries = readFileSync(`/proc/self/fdinfo/${epoll}`, "utf8");
+  for (const [, number, inodeHex] of entries.matchAll(TARGET)) {
     const fd = Number(number);
-    if (!isOurs(fd)) continue;
+    if (!isOurs(fd, inodeHex)) continue;
     libc.setsockopt(fd, SOL_SOCKET, SO_LINGER, memory.base, 8);
     // Shut down, because the service manager may hold a copy of a listener. A connection gets no
     // FIN, which would make its stream look complete.
@@ -86,7 +87,7 @@ const F_DUPFD_CLOEXEC = 1_030;
 const O_CLOEXEC = 0o2_000_000;
 const SO_TYPE = 3;
 const VALUE_AT = 64;
-const TARGET = /^tfd: +(\d+) /gm;
+const TARGET = /^tfd: +(\d+) (?:.* ino:([0-9a-f]+))?/gm;
 
 function isDatagrams(libc: Libc, fd: number, { base, words }: Arena): boolean {
   words.set([0, 4], VALUE_AT >> 2);
@@ -94,10 +95,15 @@ function isDatagrams(libc: Libc, fd: number, { base, words }: Arena): boolean {
   return words[VALUE_AT >> 2] === SOCK_DGRAM;
 }
 
-function isOurs(fd: number): boolean {
+/**
+ * An entry outlives its descriptor while a copy is open, as Deno keeps one of its own epoll fd.
+ * Another thread's socket may have that number by now. Old kernels do not list the inode.
+ */
+function isOurs(fd: number, inodeHex: string | undefined): boolean {
   try {
     const link = readlinkSync(`/proc/self/fd/${fd}`);
-    return link.startsWith("socket:") || link === "anon_inode:inotify";
+    const inode = inodeHex === undefined ? "" : `[${Number.parseInt(inodeHex, 16)}]`;
+    return link.startsWith(`socket:${inode}`) || link === "anon_inode:inotify";
   } catch {
     return false; // closed with its thread
   }
