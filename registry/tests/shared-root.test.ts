@@ -44,7 +44,7 @@ beforeAll(async () => {
   await mesh.start();
   await mesh.login();
   await mesh.join("vm1");
-  const [file] = new Bun.Glob("vm1/identities/*").scanSync(mesh.directory);
+  const [file] = new Bun.Glob("vm1/identities/*.json").scanSync(mesh.directory);
   hostSerial = new X509Certificate(JSON.parse(mesh.read(file ?? "")).certificates[0]).serialNumber;
 }, 60_000);
 afterAll(() => Promise.all([mesh.close(), other.close()]));

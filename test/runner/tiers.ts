@@ -48,12 +48,12 @@ const WITH_CONSUL = files(
   "registry/tests/{on-consul,catalog-on-consul,kill-nine,restored-store}",
   "registry/store/consul",
 );
+const CONSUL_TESTS = suite("registry with Consul", WITH_CONSUL);
 const PROXY = files("agent/proxy/**/*");
 const UNIT_TESTS = [
   suite("agent/proxy", PROXY),
   suite("agent", without(files("agent/**/*"), PROXY)),
   suite("registry", without(files("registry/**/*"), WITH_CONSUL)),
-  suite("registry with Consul", WITH_CONSUL),
   suite("cli", files("cli/**/*")),
   suite(
     "contracts, docs and simulations",
@@ -83,17 +83,22 @@ function fast(): Stage[] {
   const onHosts = files(
     "test/netns/{guard,datagrams,redirect,dns}",
     "test/e2e/security/{identity,port-access}",
-    "test/e2e/gateways/gateways",
     "test/e2e/hosts/before-after",
-    "test/e2e/lifecycle/{lifecycle,upgrade}",
+    "test/e2e/lifecycle/upgrade",
     "test/e2e/demo/rootless",
-    "test/e2e/traffic/{failures,http,http2,tls,grpc}",
+    "test/e2e/traffic/{failures,http,http2,grpc}",
     "test/netns/{firewall-backend,containers,forgotten,permission,cgroup-rules,own-listeners,local-address,nft-listing}",
-    "test/e2e/security/{key-exchange,token-in-arguments}",
+    "test/e2e/security/token-in-arguments",
     "test/e2e/lifecycle/executable",
   );
   const demo = suite("the demo", files("test/e2e/demo/{demo,lab}"));
-  return [[queue(4, [...UNIT_TESTS, demo, ...STATIC_CHECKS, ...eachFile(onHosts)])]];
+  // The first queue needs the cores, and the second mostly waits.
+  return [
+    [
+      queue(3, [...UNIT_TESTS, ...STATIC_CHECKS]),
+      queue(2, [CONSUL_TESTS, demo, ...eachFile(onHosts)]),
+    ],
+  ];
 }
 
 function full(): Stage[] {
@@ -111,6 +116,7 @@ function full(): Stage[] {
   const inSequence = [
     ...STATIC_CHECKS,
     ...UNIT_TESTS,
+    CONSUL_TESTS,
     suite("tests in network namespaces", files("test/netns/**/*")),
     suite("the same calls through Envoy", files("test/differential/**/*")),
     // These come last, because their many threads would slow down Ansible.

@@ -34,6 +34,7 @@ const issuerWith = (extensions: Record<string, string>): CaSpec[] => [{}, { exte
 const constrained = (nameConstraints: string): CaSpec[] => [...issuerWith({ nameConstraints }), {}];
 const plain = (length: number): CaSpec[] => Array.from({ length }, () => ({}));
 const EXPIRED = "-days -1";
+const PAST_DATES = "-not_before 20200101000000Z -not_after 20210101000000Z";
 const PSS = "-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest";
 /** An old root, a new root, the new root signed by the old one, and the issuer. */
 const crossSigned = (args = ""): CaSpec[] => [
@@ -207,7 +208,10 @@ export function createCas(directory: string, cas: readonly CaSpec[]): CaKeyPair[
     );
     writeFileSync(join(directory, "extensions"), lines.join("") + DIRECTORY_NAMES);
     const signer = by === at ? `-key ${own}` : `-CA ${by}.pem -CAkey ${keyOf(by)}`;
-    openssl(`x509 -req -in ${own}.csr ${signer} -extfile extensions -out ${at}.pem ${args}`);
+    // From 3.4 on, OpenSSL takes dates, and rejects negative days.
+    const hasDates = args.includes(EXPIRED) && !/^OpenSSL 3\.[0-3]\./.test(`${openssl("version")}`);
+    const options = hasDates ? args.replace(EXPIRED, PAST_DATES) : args;
+    openssl(`x509 -req -in ${own}.csr ${signer} -extfile extensions -out ${at}.pem ${options}`);
     return { certificatePem: read(`${at}.pem`), keyPem: read(own) };
   });
 }
