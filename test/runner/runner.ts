@@ -5,7 +5,7 @@ import { closeSync, mkdirSync, openSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { failureExcerpt, parseBunOutput, type SkippedFile } from "./bun-output.ts";
 
-export type Job = { readonly name: string } & (
+export type Job = { readonly name: string; readonly env?: Readonly<Record<string, string>> } & (
   | { /** Counts as one test. */ readonly command: readonly string[] }
   | { /** Arguments of `bun test`. */ readonly tests: readonly string[] }
 );
@@ -81,6 +81,7 @@ export class Runner {
     const log = openSync(this.#logPath(job), "a");
     const child = spawn(file, args, {
       stdio: ["ignore", log, log],
+      env: { ...process.env, ...job.env },
       timeout: jobTimeoutMs,
       killSignal: "SIGKILL",
     });

@@ -35,13 +35,21 @@ export const BUILD = {
   bunAndDeno: [queue(1, [EXECUTABLE, DENO_SCRIPT])],
 };
 
-const STATIC_CHECKS = [
-  // Parallel checkers repeat much of their work, and the other jobs use the cores.
-  tool("types (tsc)", "tsc --singleThreaded"),
-  tool("format and lint (biome)", "biome ci --diagnostic-level=error --colors=off"),
-  tool("nothing unused (knip)", "knip"),
-  tool("types of the page (tsc)", "tsc -p registry/dashboard/page"),
-];
+const LINT: Job = { name: "lint", command: ["npm", "run", "--silent", "lint"] };
+
+/** Most code of a short test runs too briefly to repay the optimizing compilers or frequent collections. */
+const SHORT_RUN_ENV = {
+  BUN_JSC_thresholdForOptimizeAfterWarmUp: "10000",
+  BUN_JSC_thresholdForOptimizeAfterLongWarmUp: "10000",
+  BUN_JSC_thresholdForOptimizeSoon: "10000",
+  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000",
+  BUN_JSC_numberOfGCMarkers: "1",
+  BUN_JSC_smallHeapSize: `${2 ** 28}`,
+  BUN_JSC_largeHeapSize: `${2 ** 28}`,
+  BUN_GC_TIMER_DISABLE: "1",
+  MIMALLOC_PURGE_DELAY: "10000",
+};
+const shortRun = (job: Job): Job => ({ ...job, env: SHORT_RUN_ENV });
 
 /** These mostly wait for Consul or for a server that restarts. */
 const WITH_CONSUL = files(
@@ -50,19 +58,23 @@ const WITH_CONSUL = files(
 );
 const CONSUL_TESTS = suite("registry with Consul", WITH_CONSUL);
 const PROXY = files("agent/proxy/**/*");
+/** These measure the runtime, so they keep its default options. */
+const OF_RUNTIME = files("agent/os/**/*", "test/simulation/*garbage*");
+const RUNTIME_TESTS = suite("agent/os and allocations", OF_RUNTIME);
 const UNIT_TESTS = [
-  suite("agent/proxy", PROXY),
-  suite("agent", without(files("agent/**/*"), PROXY)),
-  suite("registry", without(files("registry/**/*"), WITH_CONSUL)),
   suite("cli", files("cli/**/*")),
+  suite("agent/proxy", PROXY),
+  suite("registry", without(files("registry/**/*"), WITH_CONSUL)),
+  suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME])),
   suite(
-    "contracts, docs and simulations",
+    "contracts and docs",
     files(
       "test/architecture",
       "test/ansible/files",
-      "test/{contract,golden,conformance,decisions,demo,docs,documents,routes,runner,simulation,support}/**/*",
+      "test/{contract,golden,conformance,decisions,demo,docs,documents,routes,runner,support}/**/*",
     ),
   ),
+  suite("simulations", without(files("test/simulation/**/*"), OF_RUNTIME)),
   suite("fuzz", files("test/fuzz/*")),
 ];
 
@@ -95,8 +107,8 @@ function fast(): Stage[] {
   // The first queue needs the cores, and the second mostly waits.
   return [
     [
-      queue(3, [...UNIT_TESTS, ...STATIC_CHECKS]),
-      queue(2, [CONSUL_TESTS, demo, ...eachFile(onHosts)]),
+      queue(3, UNIT_TESTS.map(shortRun)),
+      queue(2, [shortRun(CONSUL_TESTS), demo, RUNTIME_TESTS, ...eachFile(onHosts)]),
     ],
   ];
 }
@@ -114,7 +126,8 @@ function full(): Stage[] {
     "test/e2e/*/*",
   );
   const inSequence = [
-    ...STATIC_CHECKS,
+    LINT,
+    RUNTIME_TESTS,
     ...UNIT_TESTS,
     CONSUL_TESTS,
     suite("tests in network namespaces", files("test/netns/**/*")),
