@@ -125,11 +125,14 @@ function full(): Stage[] {
     "test/browser/*",
     "test/e2e/*/*",
   );
+  // These run in the other queue, so that both end together.
+  const platforms = files("test/e2e/platforms/*");
   const inSequence = [
     LINT,
     RUNTIME_TESTS,
     ...UNIT_TESTS,
     CONSUL_TESTS,
+    ...eachFile(platforms),
     suite("tests in network namespaces", files("test/netns/**/*")),
     suite("the same calls through Envoy", files("test/differential/**/*")),
     // These come last, because their many threads would slow down Ansible.
@@ -142,7 +145,15 @@ function full(): Stage[] {
       queue(1, inSequence),
       queue(
         2,
-        eachFile(without(onHosts, [...LOST_SERVERS, ...DEMOS, ...FRESH_MACHINES, ...MORE_HOSTS])),
+        eachFile(
+          without(onHosts, [
+            ...platforms,
+            ...LOST_SERVERS,
+            ...DEMOS,
+            ...FRESH_MACHINES,
+            ...MORE_HOSTS,
+          ]),
+        ),
       ),
     ],
   ];
