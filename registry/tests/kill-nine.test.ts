@@ -7,12 +7,13 @@ import { Agent } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ApplyResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
+import { fullTierTest } from "../../test/support/base/full-tier.ts";
 import { apiRequest, type ServerAddress } from "../../test/support/server/config-server-client.ts";
-import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
+import { TestConsul } from "../../test/support/server/consul.ts";
 
 /** Each apply crosses real sockets and is synced to disk. Applies on Consul take longer. */
 const isFull = process.env["IRONMESH_TIER"] === "full";
-const APPLIES = { embedded: isFull ? 1_000 : 60, consul: isFull ? 300 : 60 };
+const APPLIES = { embedded: isFull ? 1_000 : 60, consul: 300 };
 const KILLS = isFull ? 4 : 2;
 const RESOURCES = 40;
 const AT_ONCE = 4;
@@ -65,7 +66,7 @@ test("kill -9 amid applies loses nothing that was acknowledged", async () => {
   await killAmidApplies("embedded");
 });
 
-test.skipIf(lacksConsul())(
+fullTierTest()(
   "kill -9 of the server and of Consul amid applies loses nothing that was acknowledged",
   async () => {
     consul = await TestConsul.start();

@@ -62,10 +62,10 @@ const PROXY = files("agent/proxy/**/*");
 const OF_RUNTIME = files("agent/os/**/*", "test/simulation/*garbage*");
 const RUNTIME_TESTS = suite("agent/os and allocations", OF_RUNTIME);
 const UNIT_TESTS = [
-  suite("cli", files("cli/**/*")),
+  suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME])),
   suite("agent/proxy", PROXY),
   suite("registry", without(files("registry/**/*"), WITH_CONSUL)),
-  suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME])),
+  suite("cli", files("cli/**/*")),
   suite(
     "contracts and docs",
     files(
@@ -95,10 +95,9 @@ function fast(): Stage[] {
   const onHosts = files(
     "test/netns/{guard,datagrams,redirect,dns}",
     "test/e2e/security/{identity,port-access}",
-    "test/e2e/hosts/before-after",
     "test/e2e/lifecycle/upgrade",
     "test/e2e/demo/rootless",
-    "test/e2e/traffic/{failures,http,http2,grpc}",
+    "test/e2e/traffic/{http,http2,grpc}",
     "test/netns/{firewall-backend,containers,forgotten,permission,cgroup-rules,own-listeners,local-address,nft-listing}",
     "test/e2e/security/token-in-arguments",
     "test/e2e/lifecycle/executable",
