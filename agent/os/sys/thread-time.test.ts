@@ -11,8 +11,10 @@ test("a thread's time grows while it works, and not while it sleeps", async () =
   while (threadActivity(tid).ranMs < untilMs);
   const worked = threadTimeMs(tid) - before;
   expect(worked).toBeGreaterThan(80);
+  const startMs = performance.now();
   await Bun.sleep(300);
-  expect(threadTimeMs(tid) - before - worked).toBeLessThan(150);
+  // The wait for a core after the sleep counts as busy time.
+  expect(threadTimeMs(tid) - before - worked).toBeLessThan(performance.now() - startMs - 150);
   expect(threadTimeMs(2 ** 30)).toBe(0);
 });
 

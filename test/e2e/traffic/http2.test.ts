@@ -160,7 +160,8 @@ require("http2").createServer().on("stream", async (s, head) => {
 const EARLY_CLIENT = `const [, port, path] = process.argv;
 const connect = () => require("http2").connect("http://127.0.0.1:" + port);
 const first = connect(), s = first.request({ ":method": "POST", ":path": path });
-s.resume().on("end", () => path === "/read" && s.end(Buffer.alloc(4e6)));
+// With end(data), Node 18 closes the stream before it has sent the last bytes.
+s.resume().on("end", () => path === "/read" && s.write(Buffer.alloc(4e6), () => s.end()));
 s.on("close", () => first.close(() => {
   const second = connect();
   second.request().on("data", (d) => { console.log(s.rstCode + " " + d); second.close(); });

@@ -139,7 +139,9 @@ export class Hosts {
     stdio: ["ignore" | "pipe", number | "pipe", number | "inherit"],
   ): ChildProcess {
     const [file = "", ...args] = command;
-    const child = spawn(file, args, { env: { ...process.env, ...as.env }, cwd: "/", stdio });
+    // A top-level bash whose input is a socket would read root's .bashrc.
+    const env = { ...process.env, SHLVL: "1", ...as.env };
+    const child = spawn(file, args, { env, cwd: "/", stdio });
     this.#children.push(child);
     return child;
   }
