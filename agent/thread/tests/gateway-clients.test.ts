@@ -162,7 +162,7 @@ test("a resumed session grants no more than its original connection", async () =
 });
 
 test("a session does not outlive its original certificate", async () => {
-  const short = await testLeaf(edge.ca, ["spiffe://elsewhere/ann"], 2_000);
+  const short = await testLeaf(edge.ca, ["spiffe://elsewhere/ann"], 5_000);
   sessions.length = 0;
   const isOver = async (session?: Buffer): Promise<boolean> =>
     (await seenByApp(INNER, short, session === undefined ? {} : { session })) === "refused";

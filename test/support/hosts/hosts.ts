@@ -86,7 +86,8 @@ export class Hosts {
 
   run(host: HostName, command: readonly string[], as: As, timeoutMs = 20_000): Promise<Finished> {
     return run([...this.#enter(host, as), ...command], {
-      env: as.env ?? {},
+      // A top-level bash whose input is a socket would read root's .bashrc.
+      env: { SHLVL: "1", ...as.env },
       input: as.input ?? "",
       timeoutMs,
     });
@@ -139,9 +140,7 @@ export class Hosts {
     stdio: ["ignore" | "pipe", number | "pipe", number | "inherit"],
   ): ChildProcess {
     const [file = "", ...args] = command;
-    // A top-level bash whose input is a socket would read root's .bashrc.
-    const env = { ...process.env, SHLVL: "1", ...as.env };
-    const child = spawn(file, args, { env, cwd: "/", stdio });
+    const child = spawn(file, args, { env: { ...process.env, ...as.env }, cwd: "/", stdio });
     this.#children.push(child);
     return child;
   }
