@@ -99,6 +99,8 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       expect(`${code} ${stderr}`).toBe("0 ");
       pids.push((await on.mesh.untilServing("a")).pid);
       const replies = await pending;
+      if (replies.length < sizes.length)
+        console.error(on.mesh.log("agent-a"), on.mesh.log("agent-b"));
       expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
       expect(await on.sourceChanges()).toBeLessThanOrEqual(1);
     });
