@@ -28,7 +28,8 @@ process.stdin.on("end", () => {
     parser[HTTPParser.kOnHeaders | 0] = () => {};
     parser[HTTPParser.kOnHeadersComplete | 0] = (major, minor, fields, method, url, status) => {
       now = [shown.kind === "request" ? methods[method] + " " + url : String(status), ""];
-      return shown.kind === "response" && shown.method === "HEAD" ? NO_BODY : 0;
+      // As Node's client does, because the parser of Node 18 expects a body after a 304.
+      return shown.kind === "response" && (shown.method === "HEAD" || status === 304) ? NO_BODY : 0;
     };
     parser[HTTPParser.kOnBody | 0] = (bytes) => { now[1] += bytes.toString("latin1"); };
     parser[HTTPParser.kOnMessageComplete | 0] = () => { found.push(now); };
