@@ -29,7 +29,7 @@ import { squatOnPorts } from "./squatters.ts";
 import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from "./step.ts";
 import { Watch } from "./watch.ts";
 
-const GIVES_UP_MS = 60_000;
+const GIVES_UP_MS = 15_000;
 const RATE = 20;
 const web = hostOf("productpage");
 /** A port on host web that no Workload declares. */

@@ -50,7 +50,7 @@ export async function measure(
   const namespace = typeof where === "string" ? where : namespaceOf(where);
   const { host, port } = typeof where === "string" ? job : outboundTarget(where, uid, job);
   const command = helperCommand("measure", { ...job, host, port });
-  const finished = await lab.run(namespace, command, { uid, timeoutMs: 180_000 });
+  const finished = await lab.run(namespace, command, { uid, timeoutMs: 60_000 });
   if (finished.code !== 0)
     throw new Error(
       `a measurement on ${namespace} exited with ${finished.code}: ${finished.stderr}`,

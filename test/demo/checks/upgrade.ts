@@ -14,7 +14,7 @@ import { Watch } from "./watch.ts";
 
 /** Long enough for five upgrades and the end of the load, also on a slow machine. */
 const DRAIN_LIMIT_S = 45;
-const GIVES_UP_MS = 60_000;
+const GIVES_UP_MS = 15_000;
 /**
  * The load continues this long after the last upgrade, because a client notices that its idle
  * connection is closing only when it reuses it.

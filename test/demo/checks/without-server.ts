@@ -21,8 +21,8 @@ import { underLoad } from "./under-load.ts";
 import { Watch } from "./watch.ts";
 
 const TIMES = 20;
-/** The server's start on a busy machine, an agent's longest backoff, and time to connect. */
-export const RECONNECTS_WITHIN_MS = 45_000;
+/** An agent's longest reconnect backoff, plus time to connect. */
+export const RECONNECTS_WITHIN_MS = 15_000;
 const REVIEWS = { host: "reviews", port: HTTP_PORT };
 const PATH = "/reviews/0";
 const web = hostOf("productpage");

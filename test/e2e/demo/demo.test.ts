@@ -5,7 +5,7 @@ import { STEP_NUMBERS } from "../../demo/checks/run-checks.ts";
 import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 
 const CHECK = "test/demo/main.ts";
-const TIMEOUT_MS = 900_000;
+const TIMEOUT_MS = 500_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
 /** The fast tier runs the first five steps, except the 4,400 pages of step 3. Steps 6 and 12 have tests of their own. */
 const STEPS = STEP_NUMBERS.filter((n) => (isFull ? n !== 6 && n !== 12 : n <= 5 && n !== 3));
