@@ -1,4 +1,5 @@
 // For successor.test.ts: hands sockets to a copy of itself. Both print what they have.
+import { fstatSync, openSync } from "node:fs";
 import { findPredecessor, startSuccessor } from "../../agent/os/process/successor.ts";
 import { AF_UNIX, openLibc, SOCK_DGRAM, SOCK_FLAGS } from "../../agent/os/sys/libc.ts";
 
@@ -20,9 +21,11 @@ if (predecessor === undefined) {
   const missing = await startSuccessor([], sockets, options, { executable: "/missing" });
   const started = await startSuccessor([], sockets, options);
   console.log(`parent ${nonBlocking(sockets)} ${missing.ok} ${started.ok}`);
-  if (started.ok) process.kill(started.value);
 } else {
-  console.log(`child ${nonBlocking(predecessor.sockets)}`);
+  const parent = process.ppid;
   predecessor.notifyServing();
-  setTimeout(() => {}, 120_000);
+  // It gets the lowest free number, which must not be one that the runtime still has an entry for.
+  const isFile = fstatSync(openSync(process.execPath, "r")).isFile();
+  while (process.ppid === parent) await new Promise((resolve) => setTimeout(resolve, 10));
+  console.log(`child ${nonBlocking(predecessor.sockets)} ${isFile}`);
 }

@@ -6,7 +6,7 @@ import { deno } from "./deno.ts";
 const RUNTIMES = deno === undefined ? {} : { Bun: [process.execPath], Deno: [deno, "run", "-A"] };
 
 for (const [name, [program = "", ...args]] of Object.entries(RUNTIMES))
-  test(`under ${name}, 600 sockets reach a successor and never become blocking`, () => {
+  test(`under ${name}, a successor gets 600 sockets that never become blocking, and can open files`, () => {
     const { stdout, stderr } = spawnSync(
       program,
       [...args, "test/deno/successor-program.ts", "600"],
@@ -15,5 +15,5 @@ for (const [name, [program = "", ...args]] of Object.entries(RUNTIMES))
         env: { ...process.env, DENO_DIR: "/dev/null" },
       },
     );
-    expect(stdout + stderr).toBe("child 600\nparent 600 false true\n");
+    expect(stdout + stderr).toBe("parent 600 false true\nchild 600 true\n");
   });

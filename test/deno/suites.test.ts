@@ -89,6 +89,7 @@ function underDeno(deno: string): void {
       "loop/uring",
       "loop/address",
       "netlink/route",
+      "sys/file-pages",
       "tcp/accept-in-batches",
       "tcp/local-http",
       "tcp/listener-store",

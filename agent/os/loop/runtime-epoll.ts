@@ -17,7 +17,10 @@ interface Probe {
 export async function findRuntimeEpoll(): Promise<number> {
   const probe = isBun ? openBunProbe() : await openNodeProbe();
   try {
-    const listed = new RegExp(`^tfd: +${probe.fd} `, "m");
+    // Another set lists the same number while a copy of an earlier socket is open, for example in a
+    // child process. Old kernels do not list the inode.
+    const inodeHex = Number(readLink(`${probe.fd}`).replace(/\D/g, "")).toString(16);
+    const listed = new RegExp(`^tfd: +${probe.fd} (?!.* ino:(?!${inodeHex} ))`, "m");
     for (const name of readdirSync("/proc/self/fd")) {
       if (
         readLink(name) === "anon_inode:[eventpoll]" &&

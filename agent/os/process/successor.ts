@@ -18,7 +18,10 @@ import type { NamedDescriptor } from "./sd-notify.ts";
 
 /** Variable with the names of the passed sockets, in the order of sending. */
 const NAMES = "IRONMESH_HANDED_OVER";
-/** The child's end of the pair. */
+/**
+ * The child's end of the pair, which it never closes. Deno's node:fs keeps its own entry for an
+ * inherited number, and would use the pair in place of the next file that gets this number.
+ */
 const CHANNEL_FD = 3;
 const SOCKETS_MAX = 4_096;
 /** The first descriptor: a file with the state that is not on disk. */
@@ -182,9 +185,6 @@ export function findPredecessor(): Predecessor | undefined {
     unstored,
     canaryMs,
     seed: [Number(low), Number(high)],
-    notifyServing: () => {
-      fdPassing().sendDescriptors(CHANNEL_FD, []);
-      fdPassing().close(CHANNEL_FD);
-    },
+    notifyServing: () => void fdPassing().sendDescriptors(CHANNEL_FD, []),
   };
 }

@@ -1,7 +1,8 @@
 // Tests dropping the resident pages of mapped files.
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { FilePages, filePagesKib } from "./file-pages.ts";
+import { mapArena, openLibrary } from "./ffi.ts";
+import { FilePages, filePagesKib, openFaults } from "./file-pages.ts";
 
 test("the process keeps working after its file pages are dropped", () => {
   const pages = new FilePages();
@@ -35,4 +36,10 @@ test("several FilePages can coexist, and dropping again is harmless", () => {
   other.drop();
   expect(one.drop() + other.drop()).toBeGreaterThan(0);
   expect(new Intl.NumberFormat("en").format(1234.5)).toBe("1,234.5");
+});
+
+test("a kernel that rejects a feature, as Linux 5.11 to 6.6 do, causes no error", () => {
+  const libc = openLibrary("libc.so.6", { syscall: "word word word", ioctl: "i32 i32 word at" });
+  const unknownFeature = 2 ** 52;
+  expect(openFaults(libc, mapArena(4_096), unknownFeature)).toBeUndefined();
 });

@@ -9,6 +9,7 @@
 // file mappings). If the kernel is older or rejects it, pages simply come back 64 KiB at a time.
 import { closeSync, openSync, readFileSync, readlinkSync, readSync } from "node:fs";
 import { type Arena, type Call, mapArena, openLibrary } from "./ffi.ts";
+import { openLibc } from "./libc.ts";
 import { SYSCALLS } from "./syscalls.ts";
 
 const MADV_DONTNEED = 4;
@@ -62,7 +63,7 @@ export class FilePages {
    * The userfaultfd, open for the life of the process. Undefined if the kernel lacks the needed
    * features.
    */
-  readonly #faults = openFaults(this.#libc, this.#arena);
+  readonly #faults = openFaults(this.#libc, this.#arena, UFFD_FEATURES);
 
   /** Whether a fault maps only one page. */
   get mapsOnlyTouched(): boolean {
@@ -118,17 +119,19 @@ function pageBytes(): number {
   return knownPageBytes;
 }
 
-function openFaults(
+/** Opens a userfaultfd. Returns undefined if the kernel lacks it, or one of the `features` bits. */
+export function openFaults(
   { syscall, ioctl }: { readonly syscall: Call; readonly ioctl: Call },
   { base, words }: Arena,
+  features: number,
 ): number | undefined {
   const fd = Number(syscall(SYSCALLS.userfaultfd, UFFD_FLAGS));
   if (fd < 0) return undefined;
   words.fill(0, 0, 6);
   setWord(words, 0, UFFD_API);
-  setWord(words, 2, UFFD_FEATURES);
+  setWord(words, 2, features);
   if (ioctl(fd, UFFDIO_API, base) === 0) return fd;
-  closeSync(fd);
+  openLibc().close(fd); // Deno's closeSync() handles only descriptors opened by node:fs
   return undefined;
 }
 
