@@ -1,5 +1,6 @@
 // Thin libc wrappers that open, configure and query sockets, using the loop's arena. Failures are
 // errno names. Streams are in agent/os/tcp/tcp.ts.
+
 import { isLoopback } from "../../base/net/ip-text.ts";
 import {
   KEEPALIVE_DEFAULTS,
@@ -44,6 +45,7 @@ import {
   TCP_USER_TIMEOUT,
 } from "../sys/libc.ts";
 import { APP_MARK, PROBE_BIT } from "../sys/marks.ts";
+import { isReservedFd, unlessReserved } from "../sys/reserved-fds.ts";
 import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "./address.ts";
 import { ARGUMENTS_AT, type Loop } from "./loop.ts";
 
@@ -175,7 +177,7 @@ export function connectTcp(
 ): Result<number, string> {
   const { libc } = loop;
   const family = address.includes(":") ? AF_INET6 : AF_INET;
-  const fd = libc.socket(family, SOCK_STREAM | SOCK_FLAGS, 0);
+  const fd = unlessReserved(libc.socket(family, SOCK_STREAM | SOCK_FLAGS, 0));
   if (fd < 0) return err(errnoName(loop.errno()));
   setNoDelay(loop, fd);
   setUrgentInline(loop, fd);
@@ -218,7 +220,7 @@ export function connectUnix(loop: Loop, path: string, given?: number): Result<nu
     if (given !== undefined) libc.close(given);
     return err("ENAMETOOLONG");
   }
-  const fd = given ?? libc.socket(AF_UNIX, SOCK_STREAM | SOCK_FLAGS, 0);
+  const fd = given ?? unlessReserved(libc.socket(AF_UNIX, SOCK_STREAM | SOCK_FLAGS, 0));
   if (fd < 0) return err(errnoName(loop.errno()));
   arena.bytes.fill(0, SOCKADDR_AT, SOCKADDR_AT + 2 + UNIX_PATH_MAX + 1);
   arena.bytes[SOCKADDR_AT] = AF_UNIX;
@@ -274,7 +276,9 @@ function closeWithErrno(loop: Loop, fd: number): Result<number, string> {
  */
 export function accept(loop: Loop, listener: number): number {
   loop.arena.words[LENGTH_AT >> 2] = SOCKADDR_BYTES;
-  return loop.libc.accept4(listener, loop.at(SOCKADDR_AT), loop.at(LENGTH_AT), SOCK_FLAGS);
+  const fd = loop.libc.accept4(listener, loop.at(SOCKADDR_AT), loop.at(LENGTH_AT), SOCK_FLAGS);
+  if (isReservedFd(fd)) setResetOnClose(loop, fd);
+  return unlessReserved(fd);
 }
 export const acceptedAddress = (loop: Loop): string => readAddress(loop.arena.bytes, SOCKADDR_AT);
 export const acceptedPort = (loop: Loop): number => readPort(loop.arena.bytes, SOCKADDR_AT);

@@ -166,6 +166,12 @@ export function errnoReader(): () => number {
   return () => cell[0] as number;
 }
 
+/** Sets this thread's errno, for a wrapper that fails like the call it wraps. */
+export function setErrno(value: number): void {
+  errnoCell ??= mapErrno();
+  errnoCell[0] = value;
+}
+
 function mapErrno(): Int32Array {
   const { __errno_location } = openLibrary("libc.so.6", { __errno_location: "word" });
   return new Int32Array(native.view(Number(__errno_location()), 4));

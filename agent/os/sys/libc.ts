@@ -20,6 +20,7 @@ const open = () =>
     lockf: "i32 i32 i32 word",
     open: "i32 at i32",
     close: "i32 i32",
+    getdtablesize: "i32",
     flock: "i32 i32 i32",
     read: "i32 i32 at i32",
     inotify_init1: "i32 i32",
@@ -121,6 +122,7 @@ export const EPOLLET = 1 << 31;
 
 export const EPERM = 1;
 export const EAGAIN = 11;
+export const EMFILE = 24;
 export const ENOBUFS = 105;
 export const ECONNREFUSED = 111;
 export const EINPROGRESS = 115;

@@ -3,6 +3,7 @@
 // is verified before the data path gets the stream, so no request byte is sent earlier. SPIFFE
 // certificates have no host names, so the runtime always reports "altname invalid". Only that
 // error, or none, is accepted, and the URI SAN then decides (BUN.md, "SPIFFE peers").
+
 import tls from "node:tls";
 import { FairSet } from "../../base/fair-set.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
@@ -16,6 +17,7 @@ import {
 } from "../../base/net/net.ts";
 import { isRevoked } from "../../base/net/revoked-serials.ts";
 import type { Loop } from "../loop/loop.ts";
+import { isReservedFd } from "../sys/reserved-fds.ts";
 import { BlackHoles } from "../tcp/path-mtu.ts";
 import { connectFrom } from "../tcp/privileged-port.ts";
 import { OwnSources } from "../tcp/source-address.ts";
@@ -224,6 +226,7 @@ export class MeshTls {
           const stream = new TlsStream(this.#loop, this.#view, IGNORE);
           socket.data = stream;
           stream.opened(socket);
+          if (isReservedFd(socket.fd)) return refuseHandshake(stream, acceptor);
           const waiter = this.#accepting(stream, acceptor);
           const { caller } = waiter;
           const admission = this.#unverified.admit(caller, () => true);

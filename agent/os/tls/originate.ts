@@ -17,6 +17,7 @@ import {
 import { type Loop, SCRATCH_AT } from "../loop/loop.ts";
 import { connectTcp, type DialFrom, setProbes } from "../loop/socket.ts";
 import { MSG_NOSIGNAL } from "../sys/libc.ts";
+import { isReservedFd } from "../sys/reserved-fds.ts";
 import type { OwnSources } from "../tcp/source-address.ts";
 import { TcpStream } from "../tcp/tcp.ts";
 import { type HandshakeQueue, handshakeQueueOf } from "./accept-queue.ts";
@@ -169,7 +170,8 @@ export class TlsOriginator {
     open: (socket) => {
       const keepalive = this.#targets.get(socket.data)?.keepalive;
       socket.data.opened(socket);
-      setProbes(this.#loop, socket.fd, keepalive);
+      if (isReservedFd(socket.fd)) socket.data.failDial("EMFILE");
+      else setProbes(this.#loop, socket.fd, keepalive);
     },
     session: () => {},
     handshake: (socket, _isDone, error) => {

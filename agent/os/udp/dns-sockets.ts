@@ -1,4 +1,5 @@
 // UDP sockets on which the agent queries DNS resolvers, for local programs and for itself.
+
 import { writeSockaddr } from "../loop/address.ts";
 import {
   ARGUMENTS_AT,
@@ -9,6 +10,7 @@ import {
   type Watcher,
 } from "../loop/loop.ts";
 import { AF_INET, AF_INET6, EAGAIN, SOCK_DGRAM, SOCK_FLAGS } from "../sys/libc.ts";
+import { unlessReserved } from "../sys/reserved-fds.ts";
 
 const DNS_PORT = 53;
 const PEER_AT = ARGUMENTS_AT + 256;
@@ -44,7 +46,8 @@ export class ForwardSocket implements Watcher {
     events: ForwardSocketEvents,
   ): ForwardSocket | undefined {
     const { libc } = loop;
-    const fd = libc.socket(resolver.includes(":") ? AF_INET6 : AF_INET, SOCK_DGRAM | SOCK_FLAGS, 0);
+    const family = resolver.includes(":") ? AF_INET6 : AF_INET;
+    const fd = unlessReserved(libc.socket(family, SOCK_DGRAM | SOCK_FLAGS, 0));
     if (fd < 0) return undefined;
     const length = writeSockaddr(loop.arena.bytes, PEER_AT, resolver, DNS_PORT);
     if (length > 0 && libc.connect(fd, loop.at(PEER_AT), length) === 0) {

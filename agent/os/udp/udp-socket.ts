@@ -1,5 +1,6 @@
 // A connected UDP socket on our epoll loop, with segmentation offload for sends (UDP_SEGMENT) and
 // receives (UDP_GRO).
+
 import type { DatagramEvents, DatagramSocket, IpFields } from "../../base/net/datagrams.ts";
 import { writeSockaddr } from "../loop/address.ts";
 import {
@@ -24,6 +25,7 @@ import {
   SOCK_FLAGS,
   SOL_SOCKET,
 } from "../sys/libc.ts";
+import { unlessReserved } from "../sys/reserved-fds.ts";
 import {
   CONTROL_BYTES,
   ControlMessages,
@@ -145,7 +147,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   ): UdpSocket | string {
     const { libc } = loop;
     const isIpv6 = path.to.address.includes(":");
-    const fd = libc.socket(isIpv6 ? AF_INET6 : AF_INET, SOCK_DGRAM | SOCK_FLAGS, 0);
+    const fd = unlessReserved(libc.socket(isIpv6 ? AF_INET6 : AF_INET, SOCK_DGRAM | SOCK_FLAGS, 0));
     if (fd < 0) return errnoName(loop.errno());
     setReceiveBuffer(loop, fd);
     setSendBuffer(loop, fd);

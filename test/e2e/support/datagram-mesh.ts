@@ -11,6 +11,7 @@ export interface FlowLine extends AccessLine {
   readonly protocol?: string;
   readonly upstream_cluster?: string;
   readonly datagrams_received?: number;
+  readonly bytes_received?: number;
   readonly datagrams_sent?: number;
 }
 
@@ -108,12 +109,14 @@ export class DatagramMesh {
   }
 
   /**
-   * Waits for the access record of a flow to `cluster` with `received` datagrams. On timeout the
+   * Waits for the access record of a flow to `cluster` with `received` datagrams of 64 bytes. On timeout the
    * error lists the last flows.
    */
   async endedFlow(host: Member, received: number, cluster: RegExp): Promise<FlowLine> {
     const isIt = (flow: FlowLine): boolean =>
-      flow.datagrams_received === received && cluster.test(flow.upstream_cluster ?? "");
+      flow.datagrams_received === received &&
+      flow.bytes_received === received * 64 &&
+      cluster.test(flow.upstream_cluster ?? "");
     try {
       return await eventually(`the flow is logged on ${host}`, () => this.flowsOf(host).find(isIt));
     } catch (cause) {
