@@ -120,13 +120,18 @@ suite("Nomad allocations", () => {
     return (await mesh.hosts.run("b", ["curl", "-sS", "-m", "10", url], { uid: UID.agent })).stdout;
   }
 
+  function writeSources(healthInterval: string): string {
+    const tokenFile = `${files.directory}/token`;
+    const source = { addresses: [URL], tokenFile, cgroupRoot: ROOT, healthInterval };
+    return files.write("sources.yaml", { sources: [{ name: "nomad", nomad: source }] });
+  }
+
   beforeAll(async () => {
     files = new ServerFiles();
     mkdirSync(initScope, { recursive: true });
     files.write("overlay.conflist", OVERLAY);
-    const tokenFile = files.write("token", "00000000-0000-0000-0000-000000000000");
-    const source = { addresses: [URL], tokenFile, cgroupRoot: ROOT, healthInterval: "300ms" };
-    const sources = files.write("sources.yaml", { sources: [{ name: "nomad", nomad: source }] });
+    files.write("token", "00000000-0000-0000-0000-000000000000");
+    const sources = writeSources("300ms");
     mesh = await Mesh.up([], [], ["--sources", sources], undefined, async (hosts) => {
       hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
       const command = [
@@ -287,5 +292,24 @@ suite("Nomad allocations", () => {
     await request("DELETE", "/v1/job/api");
     await untilText("200 503", () => asClient(mesh, "http://front/call/api"));
     await untilText("TaskWorkload default/api: selects no task", () => mesh.meshctl("status"));
+  });
+
+  test("lose no request when a canary is promoted between two polls of its health", async () => {
+    await mesh.kill("server");
+    writeSources("30s");
+    mesh.startServer();
+    await untilText("synced", () => mesh.meshctl("status"));
+    const Update = { Canary: 1, AutoPromote: true, MinHealthyTime: 1e9, MaxParallel: 1 };
+    const deploy = async (NAME: string): Promise<void> => {
+      const more = { group: { Update, ShutdownDelay: 5e9 }, task: { Env: { NAME } } };
+      expect(await request("POST", "/v1/jobs", jobOf("shop", true, more))).toContain("EvalID");
+    };
+    await deploy("first");
+    await untilText("200 first", () => asClient(mesh, "http://shop-found/"), 60_000);
+    await deploy("second");
+    const responses = new Set<string>();
+    while (!(await request("GET", "/v1/job/shop/allocations")).includes('"complete"'))
+      responses.add((await asClient(mesh, "http://shop-found/")).replace(/ called.*/, ""));
+    expect([...responses]).toEqual(["200 first", "200 second"]);
   });
 });
