@@ -3,7 +3,8 @@
 import type { Command } from "commander";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { ADMIN_SOCKET, type AgentStatus } from "../../../agent/api/session/admin.ts";
-import { usage } from "../../base/failure.ts";
+import { messageOf } from "../../../agent/base/errors.ts";
+import { CommandFailure, usage } from "../../base/failure.ts";
 import { type CanaryPlan, runCanary } from "../../canary/canary.ts";
 import { allServers } from "../../canary/several-servers.ts";
 import {
@@ -112,8 +113,13 @@ function refuseMixed(command: Command, isCanary: boolean): void {
 async function upgradeHere(cli: CommandContext, options: UpgradeOptions): Promise<void> {
   const agent = adminOf(cli, options);
   const before = await agent.status();
-  await (options.rollback === true ? agent.rollBack() : agent.upgrade());
-  const after = await agent.status();
+  const { pid } = await (options.rollback === true ? agent.rollBack() : agent.upgrade());
+  const after = await agent.status().catch((cause: unknown) => {
+    throw new CommandFailure(
+      `the new agent (pid ${pid}) took over, but its status cannot be read: ${messageOf(cause)}`,
+      "check `meshctl status --agent`",
+    );
+  });
   cli.terminal.out(
     `${after.host}: agent ${versionOf(before)} (pid ${before.pid}) -> ${versionOf(after)} (pid ${after.pid}); ${before.openConnections} open connections move to the new process or stay in the old one`,
   );
