@@ -1,6 +1,7 @@
 // Decides whether a failed attempt may be retried, by Istio's retryOn conditions with Envoy's
 // semantics (router_filter.html#x-envoy-retry-on, #x-envoy-retry-grpc-on). A gRPC status counts
 // only in a trailers-only response, before any message.
+import type { DialTarget } from "../base/net/net.ts";
 import type { ClusterLimits } from "../policy/clusters.ts";
 import type { RetryPolicy } from "../policy/routing.ts";
 
@@ -9,6 +10,14 @@ import type { RetryPolicy } from "../policy/routing.ts";
  * These attempts add no load to any app, so they need neither a retry policy nor its budget.
  */
 export const FAILOVERS_MAX = 7;
+
+/**
+ * True if a dial failed with `code` because the destination's agent ended the handshake. It does so
+ * for a workload that its snapshot lacks, which is normal during a deployment. No TLS alert names
+ * that cause, and Deno reports it as `tls_error`.
+ */
+export const isRejectedByAgent = (target: DialTarget | undefined, code: string): boolean =>
+  target?.is === "mesh" && (code === "ECONNRESET" || code === "tls_error");
 
 /** Maximum concurrent retries for `active` requests, which include those being retried. */
 export function retriesMax(

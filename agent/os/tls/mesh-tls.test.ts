@@ -26,6 +26,7 @@ import { rootOf, writeAnchor } from "../../io/trust-anchor.ts";
 import { publicEndorsementKey } from "../../pki/leaf-der.ts";
 import { createStatementKey } from "../../pki/signed-statement.ts";
 import { createIntermediate, createRoot } from "../../pki/x509.ts";
+import { isRejectedByAgent } from "../../resilience/retry.ts";
 import { Loop } from "../loop/loop.ts";
 import { listenTcp, localEnd } from "../loop/socket.ts";
 import { isBun } from "../sys/runtime.ts";
@@ -429,6 +430,14 @@ test("a client that names an unknown server is refused", async () => {
     }),
   );
   expect(refused).toEqual(["unknown_server_name"]);
+});
+
+test("a dial to an unknown server name fails with a code that causes a failover", async () => {
+  const server = serve();
+  const { reason } = await dial(server.port, a, { serverName: "1.x.y.z.ironmesh" });
+  server.stop();
+  const code = reason?.is === "connect_failed" ? reason.code : "";
+  expect(isRejectedByAgent({ is: "mesh" } as MeshTarget, code)).toBe(true);
 });
 
 test("a client that offers no mesh ALPN is rejected", async () => {

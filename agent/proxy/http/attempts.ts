@@ -15,6 +15,7 @@ import { statusInHead } from "../../protocol/grpc.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import {
   type AttemptFailure,
+  isRejectedByAgent,
   retriesFailure,
   retriesGrpcStatus,
   retriesStatus,
@@ -333,6 +334,7 @@ export class Attempts implements Waiter {
 
   connectFailed(code: string): void {
     this.transportFailure = code;
+    if (isRejectedByAgent(this.target?.dialHttp, code) && this.#failOver("app_unreachable")) return;
     this.#failed("connect_failure", FAILURES.connect_failure);
   }
 

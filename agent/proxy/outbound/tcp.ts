@@ -25,7 +25,7 @@ import { pickDestination, routeTcp, routeTls } from "../../policy/lookup/match-r
 import type { Destination, TcpRoute } from "../../policy/routing.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
 import { vouchFor } from "../../resilience/host-health.ts";
-import { FAILOVERS_MAX } from "../../resilience/retry.ts";
+import { FAILOVERS_MAX, isRejectedByAgent } from "../../resilience/retry.ts";
 import { SYN_RETRIES_MS } from "../connection/config.ts";
 import {
   type ConnectionTimeouts,
@@ -419,7 +419,8 @@ class OutboundTcp implements RelayHooks {
         attempt: this.#tried.length,
       });
     this.#report("no_answer");
-    if (code === UNPROCESSED) this.#failovers++;
+    if (code === UNPROCESSED || isRejectedByAgent(this.#target?.dialOpaque, code))
+      this.#failovers++;
     const isSpent =
       this.#failovers > FAILOVERS_MAX || this.#tried.length - this.#failovers >= ATTEMPTS_MAX;
     const next = (isSpent ? undefined : this.#nextTarget()) ?? this.#startOver(code);

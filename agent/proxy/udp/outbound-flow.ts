@@ -13,6 +13,7 @@ import type { MeshTarget, OriginalDestination } from "../../base/net/net.ts";
 import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
 import { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
 import { type Traffic, UNKNOWN_PARTY } from "../../observe/metrics/request-metrics.ts";
+import { FAILOVERS_MAX } from "../../resilience/retry.ts";
 import type { Share } from "../connection/caller-shares.ts";
 import { endpointParty } from "../context/destination.ts";
 import type { ClientView } from "../context/mesh-view.ts";
@@ -64,6 +65,8 @@ export class OutboundFlow implements Flow, SessionUser {
   #pinned: Target | undefined;
   #route: string | undefined;
   #target: Target | undefined;
+  /** Positions of the endpoints that have failed since the last datagram was sent. */
+  #tried: readonly number[] | undefined;
   #family: FlowFamily | undefined;
   #session: OutboundSession | undefined;
   /** The previous session, usable while the next one is dialled. */
@@ -147,8 +150,7 @@ export class OutboundFlow implements Flow, SessionUser {
   #seal(dial: MeshTarget, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     const session = this.#join(dial);
     if (session === undefined) {
-      this.#fail();
-      this.#drop("unreachable");
+      this.#failOver([{ bytes: bytes.slice(start, end), ipFields }]);
       return;
     }
     const by = session.state === "ready" ? session : this.#stillGood;
@@ -215,11 +217,32 @@ export class OutboundFlow implements Flow, SessionUser {
     if (this.#before?.state === "over") this.#before = undefined;
     if (this.#session?.state !== "over") return;
     this.#session = undefined;
-    const queued = this.#queue.splice(0).length;
-    if (queued > 0) this.#drop("unreachable", queued);
-    if (code === "retired") return; // the peer has not failed, so the flow keeps its endpoint
-    if (NORMAL_CLOSE_CODES.includes(code)) this.#leave();
-    else this.#fail();
+    const unsent = this.#queue.splice(0);
+    if (!NORMAL_CLOSE_CODES.includes(code)) {
+      this.#failOver(unsent);
+      return;
+    }
+    if (unsent.length > 0) this.#drop("unreachable", unsent.length);
+    if (code !== "retired") this.#leave(); // after a retirement the flow keeps its endpoint
+  }
+
+  /** Reports a failure, and sends the datagrams that waited for the endpoint to another one. */
+  #failOver(unsent: readonly QueuedDatagram[]): void {
+    const { targets, hashKey } = this.#cluster.view;
+    const tried = [...(this.#tried ?? []), targets.indexOf(this.#target as Target)];
+    this.#tried = undefined;
+    this.#fail();
+    if (unsent.length === 0) return;
+    // With consistent hashing, all flows of one key must reach the same endpoint.
+    const mayMove = this.#pinned === undefined && hashKey === undefined;
+    const next = mayMove && tried.length <= FAILOVERS_MAX ? this.#cluster.pick(tried) : -1;
+    if (next < 0 || tried.includes(next)) {
+      this.#drop("unreachable", unsent.length);
+      return;
+    }
+    this.#tried = tried;
+    this.#target = targets[next];
+    for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
   }
 
   /** Reports a failure. The next datagram picks an endpoint again, possibly the same one. */
@@ -288,6 +311,7 @@ export class OutboundFlow implements Flow, SessionUser {
   }
 
   #passed(bytes: number): void {
+    this.#tried = undefined;
     if (this.#target === undefined) return;
     if (this.#family === undefined) {
       this.#family = familyOf(this.#udp, this.#client, this.#cluster, this.#target);

@@ -112,7 +112,11 @@ suite("a rolling deployment on Mesos", () => {
     console.log(
       `${linesOf("load").length} requests, ${linesOf("outsider").length} plaintext attempts`,
     );
-    expect(linesOf("load").filter((line) => !served.test(line))).toEqual([]);
+    const failures = linesOf("load").filter((line) => !served.test(line));
+    if (failures.length > 0)
+      for (const log of ["agent-a", "agent-b"])
+        console.error(log, mesh.log(log).replace(/^.*"response_code":200.*\n/gm, ""));
+    expect(failures).toEqual([]);
     expect([...new Set(linesOf("outsider"))]).toEqual(["closed"]);
     await untilUnprotected(mesh, 0);
   });

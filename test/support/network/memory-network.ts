@@ -183,7 +183,7 @@ export class MemoryNetwork implements Network {
     const listener = find(mesh);
     if (listener === undefined) return "ECONNREFUSED";
     const identity = listener.identityOf(target.serverName);
-    if (identity === undefined) return "unknown_server_name";
+    if (identity === undefined) return "ECONNRESET"; // no TLS alert names the cause
     if (!target.peers.includes(identity)) return "wrong_identity";
     const { alpn } = target;
     if (listener.alpns?.includes(alpn) === false) return "no_alpn";

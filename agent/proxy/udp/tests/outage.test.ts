@@ -67,6 +67,23 @@ test("a flow with another endpoint leaves a silent session", () => {
   expect(dialled).toContain("10.0.0.3");
 });
 
+test("datagrams that waited for a failed dial reach another endpoint, once and in order", () => {
+  const mesh = new UdpMesh();
+  const ports = service().ports.map((port) => ({ ...port, protocol: "udp" as const }));
+  const indexes = [0, 1, 2, 3];
+  mesh.swapClient({
+    services: [service({ ports })],
+    clusters: [cluster({ endpoints: indexes })],
+    // Only the first host exists, and it is the least likely choice.
+    endpoints: indexes.map((index) => endpoint(index, { isUdp: true, weight: 1 + 100 * index })),
+  });
+  mesh.caller.swap();
+  for (const text of ["a", "b"]) mesh.send(text);
+  mesh.settle(1_000);
+  expect(mesh.client.count("ironmesh_upstream_connect_failures_total")).toBeGreaterThan(0);
+  expect(mesh.atApp).toEqual(["40001 a", "40001 b"]);
+});
+
 test("a silent session ends if the peer's host refuses its datagrams", () => {
   const { mesh, dialled, send, setSilent } = withFlow();
   const dialsAfterRefusal = (): number => {

@@ -149,6 +149,18 @@ describe("HTTP", () => {
     expect(bodies).toHaveLength(8);
   });
 
+  test("hosts that do not have the workload yet are skipped, without the retry budget", () => {
+    const { mesh, hosts, listen } = serviceOn({ hosts: 5, client: { services: [service()] } });
+    for (const host of hosts.slice(1)) host.plane.swap(snapshot(host.network.address));
+    const bodies: string[] = [];
+    listen(0, collecting(bodies, 2));
+    const clients = Array.from({ length: 20 }, () => dial(mesh));
+    for (const client of clients) client.send(post("hi"));
+    settle(mesh, 1_000);
+    expect(new Set(clients.map(({ text }) => text))).toEqual(new Set([ok()]));
+    expect(bodies).toHaveLength(20);
+  });
+
   test("outlier detection counts an unreachable app", () => {
     const clusters = [cluster({ endpoints: [0, 1], outlier })];
     const { mesh, listen, refusals } = serviceOn({ client: { clusters } });
@@ -231,6 +243,15 @@ describe("TCP", () => {
       expect(count("opened")).toBe(count("closed"));
     },
   );
+
+  test("hosts that do not have the workload yet are skipped", () => {
+    const { mesh, hosts, listen } = serviceOn({ ...tcp, hosts: FAILOVERS_MAX + 1 });
+    for (const host of hosts.slice(1)) host.plane.swap(snapshot(host.network.address));
+    listen(0, (stream) => new TextEnd().attach(stream).send("hello"));
+    const clients = Array.from({ length: 20 }, () => dial(mesh));
+    settle(mesh, 1_000);
+    expect(new Set(clients.map(({ text }) => text))).toEqual(new Set(["hello"]));
+  });
 
   test("a connection is reset after each endpoint was tried once", () => {
     const { mesh, refusals } = serviceOn({ ...tcp, hosts: 4 });
