@@ -116,7 +116,8 @@ export class WorkloadApiServer {
 
   #accept(stream: UnixStream): void {
     const tenant = this.#attestor.tenantOf(stream.peer, this.#state.snapshot);
-    if (this.#threadTime.take(tenant, UNMEASURED_MS) > 0) {
+    // A budget of its own, so that a tenant with many calls is delayed and not reset.
+    if (this.#threadTime.take(`connections of ${tenant}`, UNMEASURED_MS) > 0) {
       stream.close();
       return;
     }

@@ -88,6 +88,18 @@ describe.skipIf(!can)("go-spiffe", () => {
     expect(await call("repeat")).toBe("done");
   });
 
+  test("can connect while its other calls use all of its tenant's time", async () => {
+    const busy = ["busy-1", "busy-2", "busy-3", "busy-4"].map((log) =>
+      mesh.hosts.spawn("a", command("repeat"), { uid: UID.client, log }),
+    );
+    try {
+      const untilMs = performance.now() + 4_000;
+      while (performance.now() < untilMs) expect(await call("x509")).toBe(CLIENT);
+    } finally {
+      for (const child of busy) child.kill();
+    }
+  });
+
   test("verifies both kinds of SVID with the bundle endpoint", async () => {
     const url = `https://${ADDRESS.c}:15010/spiffe/bundle`;
     expect(await call("endpoint", url, serverIdentity("mesh.local"))).toBe(`${CLIENT} ${CLIENT}`);
